@@ -91,7 +91,7 @@ pub(crate) struct Core {
 impl Core {
     /// The shard that owns a journal.
     pub(crate) fn shard_of(&self, persistence_id: &PersistenceId) -> &Shard {
-        let shard = Slice::of(persistence_id).shard(self.settings.cluster.shards);
+        let shard = Slice::of(persistence_id).shard(self.settings.cluster.shard_count());
         &self.shards[usize::from(shard.0)]
     }
 

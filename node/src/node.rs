@@ -378,7 +378,7 @@ async fn start(
     let started = Instant::now();
     let dir = components.data_dir(&settings);
     let random = StdRng::from_seed(components.seed);
-    let metrics = Metrics::new(settings.cluster.shards);
+    let metrics = Metrics::new(settings.cluster.shard_count());
     let (readiness_sender, readiness) = watch::channel(vec![NotReady::Recovering(0)]);
     let stop = &resources.stop;
     let discovers = settings.discovery.is_enabled();
@@ -404,7 +404,7 @@ async fn start(
         tracing::warn!(address, "anyone who can reach the client port {risk}");
     }
     let clock = Arc::new(ClusterClock::new(Arc::clone(&components.clock)));
-    let peers = Peers::new(identity, connector.clone(), Some(clock.clone()));
+    let peers = Peers::new(identity, settings.cluster.shard_count(), connector.clone(), Some(clock.clone()));
     let recovery = Recovery::default();
     let (state, disk) = watch::channel(DiskState::default());
     let local_disk = LocalDisk {
@@ -487,6 +487,13 @@ async fn start(
     }
     server::spawn(client, Arc::clone(&core), readiness, &resources);
     groups.set_serves(true);
-    tracing::info!(node = %identity.node_id, client = addresses.client, peer = addresses.peer, "started");
+    tracing::info!(
+        node = %identity.node_id,
+        client = addresses.client,
+        peer = addresses.peer,
+        shards = core.shards.len(),
+        store_memory_bytes = core.settings.store_memory().budget_bytes,
+        "started"
+    );
     Ok(Member { core, addresses, resources })
 }

@@ -26,6 +26,9 @@ pub use tls::{TlsMode, TlsSettings};
 pub use validate::Problem;
 pub(crate) use validate::is_loopback;
 
+/// The shard count of a new cluster whose initial members set none.
+pub(crate) const SHARDS_DEFAULT: u16 = 1;
+
 /// The configuration of one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -81,9 +84,10 @@ pub struct ClusterSettings {
     /// The initial members, which bootstrap the cluster. Use the same list on each of them, and do not change it when nodes are
     /// added or removed: an initial member takes its addresses from its own entry. Default: empty.
     pub founders: Vec<FounderSettings>,
-    /// The number of shards: a power of two from 1 to 64, fixed at bootstrap. More shards use more cores, and cost more while
-    /// idle because each has its own heartbeats. Default: 2.
-    pub shards: u16,
+    /// The number of shards: a power of two from 1 to 64, fixed at bootstrap. One shard gives all events one order. More spread
+    /// leadership over the nodes. Default: none, which takes the count of the data directory, of the cluster that the node joins,
+    /// or of the initial members that set one. If none does, a new cluster has one shard.
+    pub shards: Option<u16>,
     /// Wait to be added to an existing cluster instead of bootstrapping one. Default: false.
     pub join: bool,
     /// The shared secret that authenticates nodes and enables TLS on the peer port: at least 16 characters, the same on every
@@ -326,7 +330,7 @@ impl Default for ClusterSettings {
         Self {
             id: Uuid::nil(),
             founders: Vec::new(),
-            shards: 2,
+            shards: None,
             join: false,
             secret: Secret::default(),
             secret_accepted: Secret::default(),
@@ -410,6 +414,14 @@ impl Default for DiskSettings {
 impl Default for BackupSettings {
     fn default() -> Self {
         Self { log_hold_bytes: 1024 * 1024 * 1024, agent_timeout_ms: 120_000, pause_ms_max: 500 }
+    }
+}
+
+impl ClusterSettings {
+    /// The count in `shards`, or else that of a new cluster. A node that has its identity runs with the stored count in `shards`.
+    #[must_use]
+    pub fn shard_count(&self) -> u16 {
+        self.shards.unwrap_or(SHARDS_DEFAULT)
     }
 }
 

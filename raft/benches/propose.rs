@@ -58,7 +58,7 @@ impl Shard {
             ShardStore::open(engine, SHARD, blocking, durable, StoreSettings::default()).await.expect("open the state store");
         let identity = Identity { cluster_id: Uuid::from_u128(1), node_id: NodeId(1), instance_id: Uuid::from_u128(2) };
         let (time_control, seed) = (None, [7; 32]);
-        let peers = Peers::new(identity, Arc::new(NoPeers), None);
+        let peers = Peers::new(identity, 1, Arc::new(NoPeers), None);
         let components = GroupComponents { log: shard_log, store, peers, time_control, seed };
         let group = Group::start(GroupSettings::new(SHARD), components).await.expect("start the group");
         let node = NodeInfo { node_id: identity.node_id, instance_id: identity.instance_id, ..NodeInfo::default() };

@@ -256,7 +256,7 @@ fn no_such_shard(shard: ShardId) -> RestoreError {
 fn node_settings(given: &Settings, components: &Components, restored: Source) -> Result<Settings, RestoreError> {
     let mut settings = given.clone();
     settings.apply_advertise_host();
-    (settings.cluster.id, settings.cluster.shards) = (restored.cluster_id, restored.shards);
+    (settings.cluster.id, settings.cluster.shards) = (restored.cluster_id, Some(restored.shards));
     // None of these affects a node that is already a member, but one of them is required.
     settings.cluster.join |= settings.cluster.founders.is_empty() && !settings.discovery.is_enabled();
     let mut problems = settings.validate();

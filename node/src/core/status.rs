@@ -34,7 +34,7 @@ pub(crate) fn status(core: &Core) -> v1::StatusResponse {
         cluster_id: core.identity.cluster_id.to_string(),
         node_id: core.identity.node_id.0,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        shards: u32::from(core.settings.cluster.shards),
+        shards: u32::from(core.settings.cluster.shard_count()),
         nodes,
         shard_states: core.shards.iter().zip(statuses).map(|(shard, status)| shard_state(shard, status)).collect(),
         not_ready: not_ready.iter().map(ToString::to_string).collect(),

@@ -85,7 +85,7 @@ pub(crate) fn check(record: &Record, settings: &Settings) -> Result<(), Identity
         same("cluster", record.identity.cluster_id.to_string(), settings.cluster.id.to_string())?;
     }
     same("node", record.identity.node_id.to_string(), settings.node.id.to_string())?;
-    same("a cluster with shard count", record.shards.to_string(), settings.cluster.shards.to_string())
+    same("a cluster with shard count", record.shards.to_string(), settings.cluster.shard_count().to_string())
 }
 
 fn encode(record: &Record) -> String {
@@ -139,7 +139,7 @@ mod tests {
 
     async fn create(fs: &dyn Fs, dir: &Path, settings: &Settings, instance_id: Uuid) -> Result<Identity, IdentityError> {
         let identity = Identity { cluster_id: settings.cluster.id, node_id: NodeId(settings.node.id), instance_id };
-        write(fs, dir, &Record { identity, shards: settings.cluster.shards }).await.map(|()| identity)
+        write(fs, dir, &Record { identity, shards: settings.cluster.shard_count() }).await.map(|()| identity)
     }
 
     async fn read(fs: &dyn Fs, dir: &Path, settings: &Settings) -> Result<Option<Identity>, IdentityError> {
@@ -164,7 +164,7 @@ mod tests {
         let changes: [Change; 3] = [
             ("cluster", |settings| settings.cluster.id = Uuid::from_u128(8)),
             ("node", |settings| settings.node.id = 2),
-            ("a cluster with shard count", |settings| settings.cluster.shards = 8),
+            ("a cluster with shard count", |settings| settings.cluster.shards = Some(8)),
         ];
         for (expected, change) in changes {
             let mut settings = settings();

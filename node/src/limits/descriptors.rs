@@ -94,7 +94,7 @@ fn wanted(settings: &Settings) -> ConnectionLimits {
 /// The descriptors that are not available for accepted connections.
 fn reserved(settings: &Settings, limit: usize) -> usize {
     let engine = settings.of_engine().descriptors_max(limit);
-    let storage = cairn_storage::log::DESCRIPTORS_MAX + engine + PER_SHARD * usize::from(settings.cluster.shards);
+    let storage = cairn_storage::log::DESCRIPTORS_MAX + engine + PER_SHARD * usize::from(settings.cluster.shard_count());
     let outgoing = PER_PEER * settings.cluster.founders.len().max(settings.discovery.peers.len()).max(PEERS_MIN);
     OF_PROCESS + outgoing + PORTS * CLOSING_MAX + if settings.data_dir.is_some() { storage } else { 0 }
 }
@@ -127,7 +127,7 @@ mod tests {
 
     fn settings(shards: u16, connections_max: usize) -> Settings {
         let mut settings = Settings { data_dir: Some("data".into()), ..Settings::default() };
-        (settings.cluster.shards, settings.limits.connections_max) = (shards, connections_max);
+        (settings.cluster.shards, settings.limits.connections_max) = (Some(shards), connections_max);
         settings
     }
 

@@ -39,6 +39,9 @@ use crate::error::{IdentityError, StartError};
 use crate::settings::{Addresses, Problem, Settings};
 use candidate::{Candidacy, Corruption, Origin};
 
+/// What an unset `cluster.shards` means to version 0.2, which neither sends its count to a joining node nor adopts another's.
+const SHARDS_DEFAULT_0_2: u16 = 2;
+
 /// Starts a node whose identity the settings and the locked directory agree on.
 pub(crate) type StartMember<T> =
     Box<dyn Fn(Settings, Identity, Arc<dyn DirLock>) -> BoxFuture<'static, Result<T, StartError>> + Send + Sync>;
@@ -128,26 +131,33 @@ async fn prepare_member(
     Ok(member_settings)
 }
 
-/// With peers, the settings with the ids and the shard count of the directory. A configured cluster id stays, so that it is checked.
+/// The settings with the shard count of the directory, unless they set one. With peers they always take it, and also its ids. A
+/// configured cluster id stays, so that it is checked.
 fn settings_of(settings: &Settings, record: &Record) -> Settings {
     let mut settings = settings.clone();
+    settings.cluster.shards.get_or_insert(record.shards);
     if settings.discovery.is_enabled() {
         if settings.cluster.id.is_nil() {
             settings.cluster.id = record.identity.cluster_id;
         }
         settings.node.id = record.identity.node_id.0;
-        settings.cluster.shards = record.shards;
+        settings.cluster.shards = Some(record.shards);
     }
     settings
 }
 
 /// Checks the settings against the stored shard count, which overrides theirs.
 fn check_shards(settings: &Settings, shards: u16) -> Result<(), StartError> {
-    if shards == settings.cluster.shards {
+    if shards == settings.cluster.shard_count() {
         return Ok(());
     }
-    let configured = settings.cluster.shards;
-    tracing::warn!(configured, shards, "ignoring cluster.shards, because the count is fixed at bootstrap; set it to {shards}");
+    if let Some(configured) = settings.cluster.shards {
+        tracing::warn!(
+            configured,
+            shards,
+            "ignoring cluster.shards, because the count is fixed at bootstrap; set it to {shards}"
+        );
+    }
     let problems = problems_with_shards(settings, shards);
     if problems.is_empty() { Ok(()) } else { Err(StartError::Settings { problems }) }
 }
@@ -155,7 +165,7 @@ fn check_shards(settings: &Settings, shards: u16) -> Result<(), StartError> {
 /// The problems that valid settings have with the cluster's shard count in place of their own.
 fn problems_with_shards(settings: &Settings, shards: u16) -> Vec<Problem> {
     let mut actual = settings.clone();
-    actual.cluster.shards = shards;
+    actual.cluster.shards = Some(shards);
     let mut problems = actual.validate();
     // A program that embeds the node may have chosen to skip this check.
     if settings.data_dir.is_some() && settings.validate_reserve().is_empty() {

@@ -43,7 +43,6 @@ impl Settings {
     pub fn embedded(data_dir: Option<PathBuf>) -> Self {
         let mut settings = Self { data_dir, ..Self::default() };
         settings.cluster.id = EMBEDDED_CLUSTER;
-        settings.cluster.shards = 1;
         settings.cluster.founders = vec![FounderSettings {
             node_id: settings.node.id,
             peer_address: PEER_ADDRESS.to_owned(),

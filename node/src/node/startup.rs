@@ -70,7 +70,7 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Acceptor, mut random: 
     let log_settings = LogSettings {
         segment_bytes: settings.storage.segment_bytes,
         cache_bytes_max: settings.storage.log_cache_bytes_max,
-        shards_max: settings.cluster.shards,
+        shards_max: settings.cluster.shard_count(),
         salt: random.next_u64(),
         observer: Arc::new(SyncMeter::new(opening.metrics.clone(), Duration::from_millis(settings.raft.election_timeout_ms_min))),
         read_fs: Some(Arc::clone(&components.fs)),
@@ -85,7 +85,7 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Acceptor, mut random: 
     let engine = components.open_engine(settings, opening.dir).await?;
     opening.metrics.corruption.inc_by(engine.corruptions());
 
-    let shards: Vec<ShardId> = (0..settings.cluster.shards).map(ShardId).collect();
+    let shards: Vec<ShardId> = (0..settings.cluster.shard_count()).map(ShardId).collect();
     let logs: Vec<ShardLog> = shards.iter().map(|shard| log.shard(*shard)).collect();
     let founders = write_founders(&opening, &logs).await?;
     // From a sequence of its own, so that it does not change what the rest of the node draws.
@@ -171,7 +171,7 @@ fn release_log_pins(settings: &Settings, log: &Log, groups: &Arc<Groups>, resour
 
 /// How many WAL segments a shard may pin. See [`PINNED_SEGMENTS_SPARE`].
 fn segments_max(settings: &Settings) -> u32 {
-    let bytes_kept = settings.raft.log_keep_bytes.saturating_mul(settings.cluster.shards.into());
+    let bytes_kept = settings.raft.log_keep_bytes.saturating_mul(settings.cluster.shard_count().into());
     let kept = u32::try_from(bytes_kept.div_ceil(settings.storage.segment_bytes.into())).unwrap_or(u32::MAX);
     kept.saturating_mul(2).saturating_add(PINNED_SEGMENTS_SPARE)
 }
@@ -227,8 +227,10 @@ async fn open_shard(
     let store_settings = StoreSettings {
         memtable_bytes_max: settings.store_memory().memtable_bytes,
         cached_heads_max: settings.store_memory().heads_max,
-        chunk_cache_bytes_max: defaults.chunk_cache_bytes_max.min(CHUNK_CACHES_BYTES / usize::from(settings.cluster.shards)),
-        mass_deletion_events_min: settings.storage.mass_deletion_events_min / u64::from(settings.cluster.shards),
+        chunk_cache_bytes_max: defaults
+            .chunk_cache_bytes_max
+            .min(CHUNK_CACHES_BYTES / usize::from(settings.cluster.shard_count())),
+        mass_deletion_events_min: settings.storage.mass_deletion_events_min / u64::from(settings.cluster.shard_count()),
         // A checkpoint may use half of the reserve. The rest is for concurrent activity.
         install_free_bytes_min: (settings.disk.read_only_below_bytes / 2).max(defaults.install_free_bytes_min),
         // Subscriptions, plus the highest-sequence-number reads and replays that wait for a sequence number.
@@ -273,7 +275,7 @@ fn group_settings(settings: &Settings, shard: ShardId, known_peers: &BTreeSet<St
     recovery_peers.extend(settings.discovery.peer_addresses());
     recovery_peers.remove(own);
     GroupSettings {
-        shards: settings.cluster.shards,
+        shards: settings.cluster.shard_count(),
         timing: Timing {
             heartbeat: Duration::from_millis(settings.raft.heartbeat_interval_ms),
             election_min: Duration::from_millis(settings.raft.election_timeout_ms_min),
@@ -301,7 +303,7 @@ fn card(opening: &Opening<'_>) -> NodeDescriptor {
             client_address: advertised(settings.client_address(), &settings.listen.client, &opening.addresses.client),
             instance_id: opening.identity.instance_id,
         },
-        shards: settings.cluster.shards,
+        shards: settings.cluster.shard_count(),
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) async fn open(
     deadline: Instant,
 ) -> Result<ResponseStream<v1::SubscribeResponse>, Failure> {
     let mut subscribe = Subscribe::try_from(request)?;
-    let indexes = subscribe.shards(core.settings.cluster.shards);
+    let indexes = subscribe.shards(core.settings.cluster.shard_count());
     let permit = core.follow_permit(&core.shards[indexes.start])?;
     try_join_all(core.shards[indexes.clone()].iter().map(|shard| core.barrier_of_member(shard, deadline))).await?;
     if let Some(offset) = subscribe.offset.as_mut().filter(|offset| offset.cluster_id() != core.identity.cluster_id)

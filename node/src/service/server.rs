@@ -119,7 +119,7 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
 
 /// Rejects requests for another cluster, from clients that knew a different node at this address.
 fn for_this_cluster(core: &Core) -> impl Interceptor + Clone + use<> {
-    let (id, shards) = (core.identity.cluster_id.to_string(), core.settings.cluster.shards.to_string());
+    let (id, shards) = (core.identity.cluster_id.to_string(), core.settings.cluster.shard_count().to_string());
     let address = core.own.client_address.clone();
     move |request: Request<()>| {
         let other = |key, own: &str| request.metadata().get(key).filter(|expected| *expected != own);

@@ -67,7 +67,7 @@ impl Settings {
     /// cache an eighth, and heads the rest.
     #[must_use]
     pub fn store_memory(&self) -> StoreMemory {
-        let (storage, shards) = (&self.storage, usize::from(self.cluster.shards.max(1)));
+        let (storage, shards) = (&self.storage, usize::from(self.cluster.shard_count().max(1)));
         let memtables = MEMTABLES_PER_SHARD * shards;
         let budget = self.memory.store_bytes.or_else(|| {
             let bytes = usize::try_from(self.memory.available_bytes? / 8).unwrap_or(usize::MAX).min(*AUTOMATIC_BYTES.end());
@@ -104,7 +104,7 @@ mod tests {
 
     fn with_budget(bytes: usize, shards: u16) -> Settings {
         let mut settings = Settings::default();
-        (settings.memory.store_bytes, settings.cluster.shards) = (Some(bytes), shards);
+        (settings.memory.store_bytes, settings.cluster.shards) = (Some(bytes), Some(shards));
         settings
     }
 
@@ -144,12 +144,14 @@ mod tests {
     fn automatic_budget_follows_the_machine_and_never_shrinks_a_memtable() {
         let automatic = |available, shards| {
             let mut settings = Settings::default();
-            (settings.memory.available_bytes, settings.cluster.shards) = (Some(available), shards);
+            (settings.memory.available_bytes, settings.cluster.shards) = (Some(available), Some(shards));
             assert_eq!(settings.validate_reserve(), []);
             let memory = settings.store_memory();
             assert_eq!(memory.budget_bytes.is_none(), memory == Settings::default().store_memory());
             memory.budget_bytes.map(|_| sizes(&settings))
         };
+        assert_eq!(automatic(GIB, 1), Some((21, 16, Some(48))));
+        assert_eq!(automatic(u64::MAX, 1), Some((64, 128, Some(704))));
         assert_eq!(automatic(GIB / 2, 2), None);
         assert_eq!(automatic(GIB, 2), Some((10, 16, Some(24))));
         assert_eq!(automatic(4 * GIB, 2), Some((42, 64, Some(96))));

@@ -65,7 +65,7 @@ impl Settings {
         );
         let (segment, memtable) = (u64::from(self.storage.segment_bytes), self.store_memory().memtable_bytes as u64);
         problems.require_relation(reserve >= 2 * segment, threshold, "at least twice", ("storage.segment_bytes", segment));
-        let shards = self.cluster.shards;
+        let shards = self.cluster.shard_count();
         let holds_all = reserve >= memtable.saturating_mul(shards.into());
         problems.require_relation(
             holds_all,
@@ -85,10 +85,11 @@ impl Settings {
             "cluster.id",
             "must be set: choose a UUID once and give it to every node, or start them with --peers",
         );
+        let shards = cluster.shard_count();
         problems.require(
-            cluster.shards.is_power_of_two() && cluster.shards <= SHARDS_MAX,
+            shards.is_power_of_two() && shards <= SHARDS_MAX,
             "cluster.shards",
-            format_args!("must be a power of two from 1 to {SHARDS_MAX}, not {}", cluster.shards),
+            format_args!("must be a power of two from 1 to {SHARDS_MAX}, not {shards}"),
         );
         problems.require(self.node.id != 0, "node.id", "must be at least 1");
         for (key, secret) in [("cluster.secret", &cluster.secret), ("cluster.secret_accepted", &cluster.secret_accepted)] {
@@ -411,8 +412,9 @@ mod tests {
         check(|settings| settings.backup.pause_ms_max = 1_001, "backup.pause_ms_max");
         check(|settings| settings.backup.agent_timeout_ms = 0, "backup.agent_timeout_ms");
         check(|s| s.cluster.id = uuid::Uuid::nil(), "cluster.id");
-        check(|s| s.cluster.shards = 3, "cluster.shards");
-        check(|s| s.cluster.shards = 128, "cluster.shards");
+        check(|s| s.cluster.shards = Some(0), "cluster.shards");
+        check(|s| s.cluster.shards = Some(3), "cluster.shards");
+        check(|s| s.cluster.shards = Some(128), "cluster.shards");
         check(|s| s.node.id = 0, "node.id");
         check(|s| s.node.id = 9, "node.id");
         check(|s| s.cluster.founders.clear(), "cluster.founders");
@@ -451,11 +453,11 @@ mod tests {
             change(&mut settings);
             settings.validate_reserve().iter().map(|problem| problem.beside).collect::<Vec<_>>()
         };
-        assert_eq!(besides(|s| s.cluster.shards = SHARDS_MAX), []);
+        assert_eq!(besides(|s| s.cluster.shards = Some(SHARDS_MAX)), []);
         assert_eq!(besides(|s| (s.disk.read_only_below_bytes, s.storage.segment_bytes) = (0, 1024 * MIB)), []);
         assert_eq!(besides(|s| s.disk.read_only_below_bytes = u64::from(64 * MIB)), [None]);
         assert_eq!(besides(|s| s.storage.segment_bytes = 512 * MIB), [Some("storage.segment_bytes")]);
-        let many = |s: &mut Settings| (s.cluster.shards, s.storage.memtable_bytes) = (16, Some(64 * MIB as usize));
+        let many = |s: &mut Settings| (s.cluster.shards, s.storage.memtable_bytes) = (Some(16), Some(64 * MIB as usize));
         assert_eq!(besides(many), [Some("storage.memtable_bytes")]);
     }
 

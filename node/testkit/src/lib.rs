@@ -94,7 +94,7 @@ pub fn member_settings(id: u64, count: u64, shards: u16) -> Settings {
     settings.cluster.id = uuid::Uuid::from_u128(0xCA1);
     settings.cluster.secret = SECRET.into();
     settings.auth.allow_anonymous = true;
-    settings.cluster.shards = shards;
+    settings.cluster.shards = Some(shards);
     settings.cluster.founders = (1..=count)
         .map(|id| FounderSettings { node_id: id, peer_address: peer_address(id), client_address: client_address(id) })
         .collect();

@@ -13,7 +13,7 @@ pub async fn start_probed(cluster: &mut Cluster, id: u64) {
     let cluster_id = cluster.node(cluster.running()[0]).identity().cluster_id;
     let member = &cluster.members[&id];
     let identity = Identity { cluster_id, node_id: NodeId(id), instance_id: uuid::Uuid::new_v4() };
-    write_identity(&*member.disk.fs(), &member.data_dir(), identity, member.settings.cluster.shards).await;
+    write_identity(&*member.disk.fs(), &member.data_dir(), identity, member.settings.cluster.shard_count()).await;
     cluster.start(id).await;
 }
 

@@ -3,6 +3,7 @@
 mod disks;
 mod initial_members;
 mod machines;
+mod shard_count;
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ async fn bootstrap_needs_all_listed_peers_and_a_fourth_node_joins() {
     let mut machines = Machines::new(3);
     machines.machine(2).settings.discovery.peers.reverse();
     // A later node takes the shard count from the cluster.
-    machines.machine(4).settings.cluster.shards = 8;
+    machines.machine(4).settings.cluster.shards = Some(8);
     machines.start(&[1, 2, 4]);
     machines.expect_waiting(1, "node-3:2 does not respond").await;
     machines.start(&[3]);

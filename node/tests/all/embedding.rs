@@ -376,7 +376,7 @@ async fn single_node_with_a_corrupt_store_reports_the_loss_and_keeps_the_files()
 #[tokio::test]
 async fn embedded_settings_are_validated() {
     let mut settings = Settings::embedded(None);
-    settings.cluster.shards = 3;
+    settings.cluster.shards = Some(3);
     let started = Node::start(settings, Components::memory().expect("randomness")).await;
     assert!(matches!(started, Err(StartError::Settings { .. })), "{:?}", started.err());
 }

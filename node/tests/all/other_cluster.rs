@@ -11,7 +11,7 @@ use uuid::Uuid;
 /// A single-node cluster on its own network. All of them use the same address.
 async fn cluster(id: u128, shards: u16) -> Node {
     let mut settings = Settings::embedded(None);
-    (settings.cluster.id, settings.cluster.shards) = (Uuid::from_u128(id), shards);
+    (settings.cluster.id, settings.cluster.shards) = (Uuid::from_u128(id), Some(shards));
     Node::start(settings, Components::memory().expect("randomness")).await.expect("it starts")
 }
 

@@ -47,7 +47,10 @@ async fn salvage(survivors: &[PathBuf], dir: &Path) -> Result<Restored, RestoreE
 
 async fn start(restored: &Restored) -> Cluster {
     let mut cluster = Cluster::empty();
-    cluster.add(restored.settings.clone(), files(restored.settings.data_dir.as_ref().expect("is on files")));
+    // The count comes from the directory.
+    let mut settings = restored.settings.clone();
+    settings.cluster.shards = None;
+    cluster.add(settings, files(restored.settings.data_dir.as_ref().expect("is on files")));
     cluster.start_all().await;
     cluster
 }
@@ -75,6 +78,20 @@ async fn read_after(cairn: &Cairn, id: u64, offset: &SubscriptionOffset) -> Resu
 
 async fn end_offset(cairn: &Cairn) -> SubscriptionOffset {
     read_after(cairn, 1, &SubscriptionOffset::START).await.expect("reads").1
+}
+
+/// The ancestors of each shard in the status of node `id`, with their forks.
+async fn ancestors(cluster: &Cluster, id: u64) -> Vec<Vec<(String, i64)>> {
+    let status = cluster.admin(id).status(v1::StatusRequest::default()).await.expect("responds").into_inner();
+    let of_shard = |shard: v1::Shard| shard.ancestors.into_iter().map(|found| (found.cluster_id, found.fork_position)).collect();
+    status.shard_states.into_iter().map(of_shard).collect()
+}
+
+/// The ancestors of each shard after these restores.
+fn ancestors_after(restores: &[&Restored]) -> Vec<Vec<(String, i64)>> {
+    let parent =
+        |restored: &Restored, shard: usize| (restored.source.cluster_id.to_string(), restored.shards[shard].fork.to_wire());
+    (0..usize::from(SHARDS)).map(|shard| restores.iter().map(|restored| parent(restored, shard)).collect()).collect()
 }
 
 #[tokio::test]
@@ -133,6 +150,7 @@ async fn offsets_are_valid_up_to_the_fork_on_joined_nodes_and_after_another_rest
     let before = end_offset(&client(&old).await).await;
     append_to_all(&client(&old).await, "second").await;
     let at_fork = end_offset(&client(&old).await).await;
+    assert_eq!(ancestors(&old, 1).await, ancestors_after(&[]));
     old.stop(1).await;
     let restored = salvage(&[dir("old")], &dir("new")).await.expect("restores");
     old.start_all().await;
@@ -145,7 +163,7 @@ async fn offsets_are_valid_up_to_the_fork_on_joined_nodes_and_after_another_rest
     // The new history reaches the positions of the lost events, so only the ancestry tells the offsets apart.
     append_to_all(&cairn, "new").await;
     let mut joining = joining_settings(2, SHARDS);
-    joining.cluster.id = restored.settings.cluster.id;
+    (joining.cluster.id, joining.cluster.shards) = (restored.settings.cluster.id, None);
     new.add(joining, files(&dir("joined")));
     new.start(2).await;
     eventually("node 2 is added", async || new.admin(1).add(add(2)).await.ok()).await;
@@ -160,6 +178,9 @@ async fn offsets_are_valid_up_to_the_fork_on_joined_nodes_and_after_another_rest
     };
     check(&cairn, 1).await;
     check(&cairn, 2).await;
+    for id in [1, 2] {
+        assert_eq!(ancestors(&new, id).await, ancestors_after(&[&restored]), "node {id}");
+    }
 
     let request = v1::SubscribeRequest { offset: past_fork.as_bytes().to_vec().into(), ..Default::default() };
     let status = eventually("a final failure", async || {
@@ -170,7 +191,12 @@ async fn offsets_are_valid_up_to_the_fork_on_joined_nodes_and_after_another_rest
     let of_parent = end_offset(&cairn).await;
     new.stop(2).await;
     new.stop(1).await;
-    let again = start(&salvage(&[dir("joined"), dir("new")], &dir("again")).await.expect("restores")).await;
+    let restored_again = salvage(&[dir("joined"), dir("new")], &dir("again")).await.expect("restores");
+    let again = start(&restored_again).await;
+    let found = ancestors(&again, 1).await;
+    assert_eq!(found, ancestors_after(&[&restored, &restored_again]));
+    let shared_events = [0, 1].map(|ancestor| found.iter().map(|shard| shard[ancestor].1 as usize).sum::<usize>());
+    assert_eq!(shared_events, [2 * JOURNALS.len(), 3 * JOURNALS.len()]);
     let cairn = client(&again).await;
     check(&cairn, 1).await;
     assert_eq!(read_after(&cairn, 1, &of_parent).await.expect("is valid").0.len(), 0);

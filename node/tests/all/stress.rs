@@ -50,7 +50,7 @@ async fn contender(cairn: Cairn, number: u64) -> Vec<String> {
 async fn concurrent_writes_are_stored_once_at_distinct_positions() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut settings = Settings::embedded(Some(folder.path().join("data")));
-    settings.cluster.shards = 1;
+    settings.cluster.shards = Some(1);
     let node = Node::start(settings, Components::files().expect("components")).await.expect("starts");
     let cairn = client_of(&node).await;
     let owners: Vec<_> = (0..OWNERS).map(|number| tokio::spawn(own(cairn.clone(), number))).collect();

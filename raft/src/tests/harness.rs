@@ -296,7 +296,7 @@ impl Start {
         let descriptor = NodeDescriptor { cluster_id: self.identity.cluster_id, node: self.info.clone(), shards: 1 };
         let groups = Arc::new(Groups::new(descriptor, 0, std::slice::from_ref(&shard_log)));
         let connector = Connector { network: self.network.clone(), from: self.info.peer_address.clone() };
-        let peers = Peers::new(self.identity, Arc::new(connector), None);
+        let peers = Peers::new(self.identity, 1, Arc::new(connector), None);
         let incoming = self.network.listen(&self.info.peer_address);
         tokio::spawn(PeerService::new(groups.clone(), None).serve(Routes::default(), incoming, std::future::pending()));
         let components =

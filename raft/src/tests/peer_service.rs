@@ -17,7 +17,7 @@ use crate::{Timing, proto};
 /// A peer client with an arbitrary identity.
 pub(super) fn caller(cluster: &TestCluster, identity: Identity) -> Arc<Peers> {
     let connector = Connector { network: cluster.network.clone(), from: "outsider".to_owned() };
-    Peers::new(identity, Arc::new(connector), None)
+    Peers::new(identity, 1, Arc::new(connector), None)
 }
 
 fn vote_request(term: u64, node_id: u64) -> proto::VoteRequest {
@@ -98,6 +98,7 @@ async fn name_that_resolved_to_another_node_is_resolved_again() {
     let connector = Connector { network: cluster.network.clone(), from: client_node.info.peer_address.clone() };
     let peers = Peers::new(
         client_node.identity(),
+        1,
         Arc::new(Misrouted(connector, Mutex::new(Some(other.info.peer_address.clone())))),
         None,
     );
@@ -119,7 +120,7 @@ async fn fresh_probe_bypasses_a_cached_link() {
     let misrouted = Arc::new(Misrouted(connector, Mutex::default()));
     let with_a_cached_link = || {
         *misrouted.1.lock().unwrap() = Some(before.info.peer_address.clone());
-        let peers = Peers::new(client_node.identity(), misrouted.clone(), None);
+        let peers = Peers::new(client_node.identity(), 1, misrouted.clone(), None);
         peers.link(&now.info.peer_address).expect("valid address");
         peers
     };

@@ -54,6 +54,8 @@ impl ReadKind {
 pub(crate) const CLUSTER_KEY: &str = "cairn-cluster-id";
 pub(crate) const FROM_KEY: &str = "cairn-from";
 pub(crate) const TO_KEY: &str = "cairn-to";
+/// The cluster's shard count, in place of the recipient.
+const SHARDS_KEY: &str = "cairn-shards";
 
 /// Status code for a shard that is closed or cannot respond now. Not `Unavailable`, which the transport uses.
 pub(crate) const RETRY_LATER: Code = Code::Aborted;
@@ -157,6 +159,7 @@ impl Fitness {
 /// This node's connections to its peers, by address.
 pub struct Peers {
     identity: Identity,
+    shards: u16,
     connector: Arc<dyn PeerConnector>,
     links: Mutex<BTreeMap<String, Arc<PeerLink>>>,
     pub(crate) overrides: Overrides,
@@ -164,9 +167,15 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Creates an empty pool. Connections are opened on demand. The clocks that members report are passed to `clock`.
-    pub fn new(identity: Identity, connector: Arc<dyn PeerConnector>, clock: Option<Arc<dyn ClockExchange>>) -> Arc<Self> {
-        Arc::new(Self { identity, connector, links: Mutex::default(), overrides: Overrides::default(), clock })
+    /// Creates an empty pool for a member of a cluster with `shards` shards. Connections are opened on demand. The clocks that
+    /// members report are passed to `clock`.
+    pub fn new(
+        identity: Identity,
+        shards: u16,
+        connector: Arc<dyn PeerConnector>,
+        clock: Option<Arc<dyn ClockExchange>>,
+    ) -> Arc<Self> {
+        Arc::new(Self { identity, shards, connector, links: Mutex::default(), overrides: Overrides::default(), clock })
     }
 
     /// Takes the clock in the response to a request that was `sent` to `member`.
@@ -296,9 +305,14 @@ impl Peers {
         self.links.lock().expect("lock is not poisoned").len()
     }
 
-    /// Builds a request with the caller's and the recipient's identity.
+    /// Builds a request with the caller's and the recipient's identity. An unknown recipient may be waiting to join, so it also
+    /// gets the shard count.
     pub(crate) fn request<T>(&self, message: T, to: Option<Party>) -> Request<T> {
-        request(&self.identity, message, to)
+        let mut request = request(&self.identity, message, to);
+        if !request.metadata().contains_key(TO_KEY) {
+            request.metadata_mut().insert(SHARDS_KEY, self.shards.into());
+        }
+        request
     }
 
     /// Builds a request for [another service](crate::PeerService::serve) on a member's peer port.
@@ -381,6 +395,8 @@ pub struct PeerCall {
     pub cluster_id: uuid::Uuid,
     /// Whether it is for a member that the caller expects at this address. A probe of a joining node names no recipient.
     pub is_for_member: bool,
+    /// The cluster's shard count, if the call names no recipient. Version 0.2 omits it.
+    pub shards: Option<u16>,
 }
 
 impl PeerCall {
@@ -388,7 +404,9 @@ impl PeerCall {
     #[must_use]
     pub fn of(metadata: &tonic::metadata::MetadataMap) -> Option<Self> {
         let cluster_id = metadata.get(CLUSTER_KEY)?.to_str().ok()?.parse().ok()?;
-        Some(Self { cluster_id, is_for_member: metadata.contains_key(TO_KEY) })
+        let shards = metadata.get(SHARDS_KEY).and_then(|value| value.to_str().ok()?.parse::<u16>().ok());
+        let shards = shards.filter(|shards| shards.is_power_of_two() && *shards <= cairn_machine::limits::SHARDS_MAX);
+        Some(Self { cluster_id, is_for_member: metadata.contains_key(TO_KEY), shards })
     }
 }
 

@@ -32,7 +32,7 @@ pub(super) fn with_peers(plan: &Plan, id: u64) -> Settings {
 fn common(plan: &Plan, id: u64) -> Settings {
     let mut settings = Settings { insecure: true, ..Settings::default() };
     settings.auth.allow_anonymous = true;
-    settings.cluster.shards = plan.shards;
+    settings.cluster.shards = Some(plan.shards);
     settings.listen.client = client_address(id);
     settings.listen.peer = peer_address(id);
     settings.listen.http = String::new();

@@ -27,7 +27,7 @@ struct Fixture {
 /// The in-memory cluster, and a real node with the same number of shards.
 async fn fixtures() -> [Fixture; 2] {
     let mut settings = Settings::embedded(None);
-    settings.cluster.shards = 4;
+    settings.cluster.shards = Some(4);
     let node = Node::start(settings, Components::memory().expect("randomness")).await.expect("starts");
     node.ready().await;
     let of_node = Fixture::of(client_of(&node).await);

@@ -43,7 +43,7 @@ pub(crate) struct Worker {
 impl Worker {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
-        let (purges, steps) = (&self.core.purges, u32::from(self.core.settings.cluster.shards) + OTHER_STEPS);
+        let (purges, steps) = (&self.core.purges, u32::from(self.core.settings.cluster.shard_count()) + OTHER_STEPS);
         loop {
             let purge_id = purges.next().await;
             tracing::info!(purge_id, "started a purge");

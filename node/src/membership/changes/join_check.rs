@@ -182,8 +182,8 @@ fn check_waiting(core: &Core, peer_address: &str, hello: &ProbeResponse) -> Resu
     if hello.cluster_id != core.identity.cluster_id {
         return Err(unsafe_change(format!("the node at {peer_address} is configured for cluster {}", hello.cluster_id)));
     }
-    if hello.shards != core.settings.cluster.shards {
-        let shards = core.settings.cluster.shards;
+    if hello.shards != core.settings.cluster.shard_count() {
+        let shards = core.settings.cluster.shard_count();
         return Err(unsafe_change(format!("{node} is configured with {} shards, but the cluster has {shards}", hello.shards)));
     }
     check_heartbeat(core, node, hello.heartbeat)?;

@@ -22,12 +22,12 @@ use tonic::service::InterceptorLayer;
 use tonic::transport::Server;
 use uuid::Uuid;
 
-use super::Waiting;
-use super::candidate_service::CandidateService;
+use super::candidate_service::{CallingCluster, CandidateService};
 use super::client::{Peer, Phase, describe};
 use super::joining::ANNOUNCE_INTERVAL;
-use super::survey::{PeerStates, REPLACE_REMEDY, Step, Survey};
+use super::survey::{PeerStates, REPLACE_REMEDY, Step, Survey, shards_of_new_cluster};
 use super::wire::{MESSAGE_BYTES_MAX, put_node};
+use super::{SHARDS_DEFAULT_0_2, Waiting};
 use crate::core::components::{Components, DiscoveryRules};
 use crate::core::{CoreSlot, WaitReason};
 use crate::data_dir::candidate::{self, Candidate, Past};
@@ -200,7 +200,8 @@ impl Candidacy<'_> {
             cluster_name: cluster_name.clone(),
             state: if is_empty { State::Empty } else { State::Joining }.into(),
             node: Some(put_node(&own)),
-            shards: cluster.shards.into(),
+            shards: self.own_shards().unwrap_or(SHARDS_DEFAULT_0_2).into(),
+            adopts_shards: self.own_shards().is_none(),
             peers: listed.clone(),
             ..DiscoverResponse::default()
         };
@@ -233,6 +234,7 @@ impl Candidacy<'_> {
         if poller.mode == Mode::Join {
             return Ok(self.await_operator(poller, called_by)?);
         }
+        let called_by = called_by.map(|cluster| cluster.id);
         let has_listened = poller.started.elapsed() >= LISTEN_MIN || poller.mode == Mode::Founders && !self.may_be_known();
         let peer_states = match poller.is_sole_founder() {
             true => PeerStates::new(),
@@ -247,11 +249,12 @@ impl Candidacy<'_> {
         }
         let former_cluster = if let Past::Member { cluster_id } = poller.past { cluster_id } else { None };
         let name = self.settings.cluster.id;
+        let new_shards = shards_of_new_cluster(self.own_shards(), &peer_states);
         let survey = Survey {
             cluster_name: &poller.request.cluster_name,
             listed: &poller.listed,
             node_ids: &poller.node_ids,
-            shards: self.settings.cluster.shards,
+            shards: new_shards,
             instance_id: poller.own.instance_id,
             is_empty: poller.is_empty,
             cluster_id: former_cluster.or(Some(name).filter(|name| !name.is_nil())),
@@ -275,7 +278,7 @@ impl Candidacy<'_> {
                     poller.check_advertised(&founders).await?;
                 }
                 let random = self.random_uuid();
-                (self.rules.cluster_id(random, name), self.settings.cluster.shards, founders)
+                (self.rules.cluster_id(random, name), new_shards, founders)
             }
         };
         if !poller.service.stop_being_empty(Some(news)) {
@@ -286,16 +289,22 @@ impl Candidacy<'_> {
         Ok(Outcome { record: Record { identity, shards }, founders })
     }
 
-    /// A node that an operator adds learns the cluster's id from the probe that begins the change.
-    fn await_operator(&self, poller: &Poller, called_by: Option<Uuid>) -> Result<Outcome, String> {
+    /// A node that an operator adds learns the cluster's id and shard count from the probe that begins the change.
+    fn await_operator(&self, poller: &Poller, called_by: Option<CallingCluster>) -> Result<Outcome, String> {
         let NodeInfo { node_id, instance_id, ref peer_address, .. } = poller.own;
-        let cluster_id = called_by.ok_or_else(|| {
+        let cluster = called_by.ok_or_else(|| {
             format!(
                 "waiting to be added: run `cairn cluster add {peer_address}`, or `cairn cluster replace OLD_ID {peer_address}`"
             )
         })?;
-        let record = Record { identity: Identity { cluster_id, node_id, instance_id }, shards: self.settings.cluster.shards };
-        Ok(Outcome { record, founders: Vec::new() })
+        let identity = Identity { cluster_id: cluster.id, node_id, instance_id };
+        Ok(Outcome { record: Record { identity, shards: self.own_shards().unwrap_or(cluster.shards) }, founders: Vec::new() })
+    }
+
+    /// The shard count in the settings, or else that of an unfinished bootstrap. `None` if the node adopts any.
+    fn own_shards(&self) -> Option<u16> {
+        let stored = if let Origin::Unfinished(record) = &self.origin { Some(record.shards) } else { None };
+        self.settings.cluster.shards.or(stored)
     }
 
     /// Whether an existing cluster might call this node. A trial node need not wait for that: it keeps no data, or is reachable

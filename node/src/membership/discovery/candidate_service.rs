@@ -10,6 +10,7 @@ use tonic::service::Interceptor;
 use tonic::{Request, Response, Status};
 use uuid::Uuid;
 
+use super::SHARDS_DEFAULT_0_2;
 use super::candidate::Mode;
 use crate::data_dir::cluster_id::is_named;
 use crate::network::proto::discovery_server::Discovery;
@@ -30,7 +31,15 @@ struct Shared {
     /// Counts new callers of all kinds. A round of answers is void if it changed meanwhile.
     news: u64,
     /// See [`CandidateService::called_by`].
-    called_by: Option<Uuid>,
+    called_by: Option<CallingCluster>,
+}
+
+/// A cluster whose member has called.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct CallingCluster {
+    pub id: Uuid,
+    /// Its shard count, if the call was the probe of a joining node. For version 0.2 it is a guess, which the member checks.
+    pub shards: u16,
 }
 
 #[derive(Clone)]
@@ -48,13 +57,13 @@ impl CandidateService {
     }
 
     /// The cluster of this node's `cluster.id` that has probed it as a joining node, or called it as an initial member.
-    pub(super) fn called_by(&self) -> Option<Uuid> {
+    pub(super) fn called_by(&self) -> Option<CallingCluster> {
         self.lock().called_by
     }
 
-    fn note_cluster(&self, cluster_id: Uuid) {
+    fn note_cluster(&self, cluster: CallingCluster) {
         let mut shared = self.lock();
-        shared.news += u64::from(shared.called_by.replace(cluster_id).is_none());
+        shared.news += u64::from(shared.called_by.replace(cluster).is_none());
     }
 
     fn lock(&self) -> MutexGuard<'_, Shared> {
@@ -82,11 +91,12 @@ impl CandidateService {
 /// Rejects every RPC that needs an identity. Only those name a cluster in their metadata.
 impl Interceptor for CandidateService {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        let Some(PeerCall { cluster_id, is_for_member }) = PeerCall::of(request.metadata()) else { return Ok(request) };
+        let Some(PeerCall { cluster_id, is_for_member, shards }) = PeerCall::of(request.metadata()) else { return Ok(request) };
+        let cluster = CallingCluster { id: cluster_id, shards: shards.unwrap_or(SHARDS_DEFAULT_0_2) };
         let is_own_cluster = is_named(cluster_id, self.name);
         Err(match (self.mode, is_for_member) {
             (Mode::Founders, true) if is_own_cluster => {
-                self.note_cluster(cluster_id);
+                self.note_cluster(cluster);
                 Status::unavailable("it has an empty data directory")
             }
             (Mode::Peers, _) | (_, true) => Status::unavailable("it has no node id in this cluster yet"),
@@ -95,7 +105,7 @@ impl Interceptor for CandidateService {
                  cluster.founders and set cluster.join",
             ),
             (Mode::Join, false) if is_own_cluster => {
-                self.note_cluster(cluster_id);
+                self.note_cluster(cluster);
                 Status::aborted("it has just learned the cluster's id, and is starting")
             }
             (Mode::Join, false) => {
@@ -129,5 +139,25 @@ impl Discovery for CandidateService {
 
     async fn promote(&self, _: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         Err(Status::unavailable("it is not a member"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn probe_without_a_valid_shard_count_means_the_default_of_version_0_2() {
+        let id = Uuid::from_u128(7);
+        for (sent, shards) in [(Some("1"), 1), (Some("8"), 8), (None, 2), (Some("0"), 2), (Some("128"), 2)] {
+            let mut probe = Request::new(());
+            probe.metadata_mut().insert("cairn-cluster-id", id.to_string().parse().expect("is ASCII"));
+            if let Some(sent) = sent {
+                probe.metadata_mut().insert("cairn-shards", sent.parse().expect("is ASCII"));
+            }
+            let mut service = CandidateService::new(DiscoverResponse::default(), Mode::Join, id);
+            service.call(probe).expect_err("it has no identity yet");
+            assert_eq!(service.called_by(), Some(CallingCluster { id, shards }), "{sent:?}");
+        }
     }
 }

@@ -24,7 +24,8 @@ const PROMOTE_MAX: Duration = Duration::from_secs(660);
 pub(super) struct PeerState {
     pub cluster_name: String,
     pub node: NodeInfo,
-    pub shards: u16,
+    /// `None` for a candidate that adopts any count.
+    pub shards: Option<u16>,
     pub phase: Phase,
 }
 
@@ -92,5 +93,6 @@ fn take_peer_state(response: DiscoverResponse) -> Result<PeerState, Status> {
     };
     let shards = u16::try_from(response.shards).ok().filter(|shards| shards.is_power_of_two() && *shards <= SHARDS_MAX);
     let shards = shards.ok_or_else(|| Status::invalid_argument(format!("it reports {} shards", response.shards)))?;
+    let shards = (!response.adopts_shards).then_some(shards);
     Ok(PeerState { cluster_name: response.cluster_name, node: take_node(response.node)?, shards, phase })
 }

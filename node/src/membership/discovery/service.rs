@@ -43,6 +43,7 @@ impl MemberService {
             peers: Vec::new(),
             cluster_id: card.cluster_id.to_string(),
             founders: founders.iter().map(put_node).collect(),
+            adopts_shards: false,
         };
         Self { response, connector, core }
     }

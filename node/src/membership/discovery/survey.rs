@@ -10,7 +10,7 @@ use super::candidate::QUORUM_REMEDY;
 use super::client::{PeerState, Phase};
 use crate::core::components::DiscoveryRules;
 use crate::data_dir::cluster_id::is_named;
-use crate::settings::is_loopback;
+use crate::settings::{SHARDS_DEFAULT, is_loopback};
 
 const OTHER_CLUSTER_REMEDY: &str = "if their cluster replaces this node's, as after a restore, stop this node, empty its data \
     directory and remove any cluster.id; otherwise start the other nodes, or correct --peers";
@@ -22,12 +22,19 @@ pub(super) const REPLACE_REMEDY: &str = "if this node's disk is not mounted, mou
 /// The answers of one round by address, or why there was none. It covers the listed peers, and members that have called.
 pub(super) type PeerStates = BTreeMap<String, Result<PeerState, String>>;
 
+/// The shard count of a new cluster: the candidate's `own`, or else that of the first empty peer that sets one.
+pub(super) fn shards_of_new_cluster(own: Option<u16>, peer_states: &PeerStates) -> u16 {
+    let empty = peer_states.values().flatten().filter(|peer_state| matches!(peer_state.phase, Phase::Empty { .. }));
+    own.into_iter().chain(empty.filter_map(|peer_state| peer_state.shards)).next().unwrap_or(SHARDS_DEFAULT)
+}
+
 /// The candidate.
 pub(super) struct Survey<'a> {
     pub cluster_name: &'a str,
     pub listed: &'a [String],
     /// The node ids of `listed` in a founder list. Empty with `discovery.peers`.
     pub node_ids: &'a [NodeId],
+    /// See [`shards_of_new_cluster`].
     pub shards: u16,
     pub instance_id: Uuid,
     /// Whether it may become an initial member.
@@ -53,7 +60,9 @@ impl Survey<'_> {
     pub(super) fn decide(&self, peer_states: &PeerStates) -> Step {
         let mut clusters = BTreeMap::<_, Vec<_>>::new();
         for (address, peer_state) in peer_states {
-            let Ok(PeerState { cluster_name, shards, phase: Phase::Member { cluster_id, founders }, .. }) = peer_state else {
+            let Ok(PeerState { cluster_name, shards: Some(shards), phase: Phase::Member { cluster_id, founders }, .. }) =
+                peer_state
+            else {
                 continue;
             };
             let has_other_name = !self.has_founder_list() && cluster_name != self.cluster_name;
@@ -145,7 +154,7 @@ impl Survey<'_> {
 
     fn agrees_with(&self, peer_state: &PeerState) -> bool {
         let is_empty = matches!(&peer_state.phase, Phase::Empty { peers } if peers == self.listed);
-        is_empty && peer_state.cluster_name == self.cluster_name && peer_state.shards == self.shards
+        is_empty && peer_state.cluster_name == self.cluster_name && peer_state.shards.is_none_or(|shards| shards == self.shards)
     }
 
     fn describe(&self, peer_state: &Result<PeerState, String>) -> String {
@@ -169,8 +178,10 @@ impl Survey<'_> {
             Phase::Member { cluster_id, .. } => format!("belongs to cluster {cluster_id}"),
             Phase::Joining => "has the files of a former member, or is set to only join".to_owned(),
             Phase::Empty { peers } if peers != self.listed => format!("lists the peers {}", peers.join(",")),
-            Phase::Empty { .. } if peer_state.shards != self.shards => format!("is set to {} shards", peer_state.shards),
-            Phase::Empty { .. } => "is empty".to_owned(),
+            Phase::Empty { .. } => match peer_state.shards {
+                Some(shards) if shards != self.shards => format!("is set to {shards} shards"),
+                _ => "is empty".to_owned(),
+            },
         }
     }
 }
@@ -193,7 +204,7 @@ mod tests {
 
     fn empty(n: u64) -> PeerState {
         let node = NodeInfo { node_id: NodeId(0), ..node(n) };
-        PeerState { cluster_name: "orders".to_owned(), node, shards: 2, phase: Phase::Empty { peers: listed() } }
+        PeerState { cluster_name: "orders".to_owned(), node, shards: Some(2), phase: Phase::Empty { peers: listed() } }
     }
 
     fn member(n: u64, cluster_id: Uuid, founders: &[u64]) -> PeerState {
@@ -232,7 +243,7 @@ mod tests {
             (3, Err("refused".to_owned()), "n3:2 does not respond (refused)"),
             (3, Ok(PeerState { cluster_name: staging(), ..empty(3) }), "n3:2 has the cluster name \"staging\""),
             (3, Ok(PeerState { cluster_name: staging(), ..member(3, CLUSTER, &[]) }), "n3:2 has the cluster name"),
-            (3, Ok(PeerState { shards: 4, ..empty(3) }), "n3:2 is set to 4 shards"),
+            (3, Ok(PeerState { shards: Some(4), ..empty(3) }), "n3:2 is set to 4 shards"),
             (3, Ok(PeerState { phase: Phase::Joining, ..empty(3) }), "n3:2 has the files of a former member"),
             (3, Ok(PeerState { phase: Phase::Empty { peers: vec!["x:1".into()] }, ..empty(3) }), "lists the peers x:1"),
             (3, Ok(empty(2)), "list each node once"),

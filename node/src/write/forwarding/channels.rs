@@ -112,7 +112,7 @@ mod tests {
     #[tokio::test]
     async fn connection_outlasts_a_rejection_but_not_a_transport_failure() {
         let identity = Identity { cluster_id: Uuid::nil(), node_id: NodeId(1), instance_id: Uuid::nil() };
-        let channels = Channels::new(Peers::new(identity, Arc::new(Unused), None), Arc::new(Unused));
+        let channels = Channels::new(Peers::new(identity, 1, Arc::new(Unused), None), Arc::new(Unused));
         let (peer_address, client_address) = ("peer:1".to_owned(), "peer:2".to_owned());
         let peer = NodeInfo { node_id: NodeId(2), instance_id: Uuid::nil(), peer_address, client_address };
         for (status, is_kept) in [(Failure::new(Reason::Invalid, "").into(), true), (Status::unavailable(""), false)] {

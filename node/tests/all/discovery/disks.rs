@@ -172,7 +172,7 @@ async fn repair_keeps_foreign_files_and_the_disk_of_the_state_store() {
 async fn stopped_with_four_shards(dir: &Path) -> Machines {
     let mut machines = Machines::new(1);
     machines.put_on_files(1, dir.to_owned());
-    machines.machine(1).settings.cluster.shards = 4;
+    machines.machine(1).settings.cluster.shards = Some(4);
     machines.start(&[1]);
     machines.expect_voters(&[1]).await;
     machines.stop(1).await;
@@ -183,12 +183,14 @@ async fn stopped_with_four_shards(dir: &Path) -> Machines {
 async fn disk_reserve_is_checked_against_the_stored_shard_count() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut machines = stopped_with_four_shards(folder.path()).await;
-    let settings = &mut machines.machine(1).settings;
-    (settings.cluster.shards, settings.storage.memtable_bytes) = (2, Some(64 << 20));
-    settings.disk.read_only_below_bytes = 192 << 20;
-    assert_eq!([settings.validate(), settings.validate_reserve()].concat(), []);
-    let error = refusal(&mut machines, 1).await;
-    assert!(error.is_of_settings() && error.to_string().contains("at least 4 (shards) times"), "{error}");
+    for shards in [Some(2), None] {
+        let settings = &mut machines.machine(1).settings;
+        (settings.cluster.shards, settings.storage.memtable_bytes) = (shards, Some(64 << 20));
+        settings.disk.read_only_below_bytes = 192 << 20;
+        assert_eq!([settings.validate(), settings.validate_reserve()].concat(), []);
+        let error = refusal(&mut machines, 1).await;
+        assert!(error.is_of_settings() && error.to_string().contains("at least 4 (shards) times"), "{error}");
+    }
 }
 
 #[tokio::test]
@@ -196,7 +198,7 @@ async fn memory_budget_is_divided_among_the_stored_shard_count() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut machines = stopped_with_four_shards(folder.path()).await;
     let settings = &mut machines.machine(1).settings;
-    (settings.cluster.shards, settings.storage) = (1, cairn_node::StorageSettings::default());
+    (settings.cluster.shards, settings.storage) = (None, cairn_node::StorageSettings::default());
     settings.disk.read_only_below_bytes = 192 << 20;
     settings.memory.available_bytes = Some(8 << 30);
     assert_eq!(settings.store_memory().memtable_bytes, 48 << 20);

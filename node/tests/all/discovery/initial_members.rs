@@ -35,7 +35,7 @@ pub async fn remove_marks(machines: &mut Machines, n: u64) {
 }
 
 /// What earlier releases wrote at the first start: an identity with `cluster.id`, and the first entry of some shards.
-async fn begin_old_bootstrap(machines: &mut Machines, n: u64, initialized_shards: u16) {
+pub async fn begin_old_bootstrap(machines: &mut Machines, n: u64, initialized_shards: u16) {
     let (fs, log) = (machines.machine(n).memory_fs().clone(), Path::new("memory/log"));
     let member = |n: u64| {
         let (peer_address, client_address) = (peer_address(n), client_address(n));
@@ -160,7 +160,7 @@ async fn initial_members_that_disagree_wait_and_report_why() {
     type Mistake = (&'static str, fn(&mut Settings));
     let mistakes: [Mistake; 6] = [
         ("has the cluster.id", |settings| settings.cluster.id = Uuid::max()),
-        ("is set to 4 shards", |settings| settings.cluster.shards = 4),
+        ("is set to 4 shards", |settings| settings.cluster.shards = Some(4)),
         ("lists the peers", |settings| drop(settings.cluster.founders.pop())),
         ("two peers advertise", |settings| settings.advertise.client = Some(client_address(1))),
         ("another node responds", |settings| settings.advertise.peer = Some(peer_address(1))),

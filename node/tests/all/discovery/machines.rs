@@ -27,6 +27,7 @@ pub struct Machines {
 /// The settings of machine `n`, with machines 1 to `listed` as peers.
 pub fn settings(n: u64, listed: u64) -> Settings {
     let mut settings = Settings { insecure: true, ..Settings::default() };
+    settings.cluster.shards = Some(2);
     settings.discovery.cluster_name = "orders".to_owned();
     settings.discovery.peers = (1..=listed).map(peer_address).collect();
     settings.discovery.advertise_host = Some(format!("node-{n}"));
@@ -186,6 +187,11 @@ impl Machines {
 
     pub async fn add(&self, at: u64, n: u64) -> Result<(), tonic::Status> {
         self.cluster.admin(at).add(v1::AddRequest { peer_address: peer_address(n) }).await.map(drop)
+    }
+
+    pub async fn replace(&self, at: u64, node_id: u64, n: u64) {
+        let request = v1::ReplaceRequest { node_id, peer_address: peer_address(n) };
+        self.cluster.admin(at).replace(request).await.expect("is replaced");
     }
 
     pub async fn remove(&self, at: u64, node_id: u64) {

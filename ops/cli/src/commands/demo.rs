@@ -61,7 +61,7 @@ pub struct DemoArguments {
     /// Keep the files here (must not hold a cluster).
     #[arg(long, value_name = "PATH", value_parser = crate::text::values::path_parser())]
     dir: Option<PathBuf>,
-    /// Number of shards.
+    /// Number of shards [default: 1].
     #[arg(long, value_name = "N")]
     shards: Option<u16>,
     /// JSON Lines file to import instead of the built-in sample.

@@ -28,7 +28,7 @@ pub struct DevArguments {
     /// Keep the data here across runs.
     #[arg(long, value_name = "PATH", value_parser = crate::text::values::path_parser())]
     dir: Option<PathBuf>,
-    /// Number of shards in a new cluster.
+    /// Number of shards in a new cluster [default: 1].
     #[arg(long, value_name = "N")]
     shards: Option<u16>,
     /// Use any free ports instead of the defaults.

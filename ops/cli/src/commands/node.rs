@@ -38,7 +38,7 @@ pub async fn run(arguments: &NodeArguments) -> anyhow::Result<()> {
         tracing::warn!("{warning}");
     }
     if let Some(dir) = &settings.data_dir {
-        tracing::info!(data_dir = %dir.display(), store_memory_bytes = settings.store_memory().budget_bytes, "starting");
+        tracing::info!(data_dir = %dir.display(), "starting");
     }
     let ended = serve(settings, network, arguments.stop_with_parent).await;
     signals::exit_soon(ended.as_ref().map_or_else(error::exit_of, |()| Exit::Success));

@@ -84,7 +84,7 @@ impl Target {
     async fn begin(&self, source: Source) -> anyhow::Result<Restore> {
         // The node would refuse to start with a reserve that is too small for the source's shards.
         let mut settings = self.settings.clone();
-        settings.cluster.shards = source.shards;
+        settings.cluster.shards = Some(source.shards);
         if let Some(problem) = settings.validate_reserve().first() {
             bail!(ExitError::input(problem.to_string()));
         }

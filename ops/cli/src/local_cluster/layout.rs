@@ -88,7 +88,7 @@ impl Layout {
             Ports::WellKnown => well_known(nodes),
             Ports::Free => free(nodes)?,
         };
-        Self::create_of(dir, nodes, shards.unwrap_or_else(|| cairn_node::Settings::default().cluster.shards))
+        Self::create_of(dir, nodes, shards.unwrap_or_else(|| cairn_node::Settings::default().cluster.shard_count()))
     }
 
     fn create_of(dir: &Path, nodes: Vec<NodeFiles>, shards: u16) -> anyhow::Result<Self> {
@@ -224,7 +224,7 @@ mod tests {
             assert!(error.to_string().contains(name), "{error}");
             assert_eq!(std::fs::read_dir(dir.path()).expect("lists").count(), 1);
             std::fs::remove_file(dir.path().join(name)).expect("it exists");
-            Layout::create(dir.path(), 3, None, Ports::Free).expect("there is no conflict");
+            assert_eq!(Layout::create(dir.path(), 3, None, Ports::Free).expect("there is no conflict").shards, 1);
             std::fs::remove_file(dir.path().join(CLUSTER_FILE)).expect("it exists");
             Layout::create(dir.path(), 3, None, Ports::Free).expect("the previous creation was incomplete");
         }

@@ -123,7 +123,8 @@ fn memory_budget_sizes_what_is_not_set() {
     let find =
         |key: &str| values.as_array().expect("a list").iter().find(|each| each["key"] == key).expect("every key is listed");
     let memtable = find("storage.memtable_bytes");
-    assert_eq!((&memtable["value"], &memtable["source"]), (&(32 << 20).into(), &"memory.store_bytes".into()));
+    assert_eq!((&memtable["value"], &memtable["source"]), (&(64 << 20).into(), &"memory.store_bytes".into()));
+    assert!(find("cluster.shards")["value"].is_null(), "the sizes are those of one shard");
     assert_eq!(find("storage.table_cache_bytes")["value"], 16 << 20, "it is set, although to its default");
     let small = check("memory.store_bytes=1MiB");
     assert!(small.code == 3 && small.err.contains("memory.store_bytes: must be at least"), "{small:?}");

@@ -4,11 +4,21 @@ use crate::support;
 
 #[test]
 fn demo_prints_its_summary_and_exits_with_0() {
+    check_demo(&[], 1);
+}
+
+#[test]
+fn demo_runs_on_several_shards() {
+    check_demo(&["--shards", "2"], 2);
+}
+
+fn check_demo(arguments: &[&str], shards: u16) {
     let elsewhere = tempfile::tempdir().expect("a temporary directory");
     let mut demo = support::cairn();
-    demo.arg("demo").current_dir(elsewhere.path()).env_remove("TMPDIR");
+    demo.arg("demo").args(arguments).current_dir(elsewhere.path()).env_remove("TMPDIR");
     let ended: support::RunResult = demo.output().expect("the binary runs").into();
     assert_eq!(ended.code, 0, "{ended:?}");
+    assert!(ended.out.contains(&format!(", {shards} shard(s), files in")), "{}", ended.out);
     let last = ended.out.lines().last().expect("the demo prints output");
     let words: Vec<_> = last.split(' ').collect();
     assert_eq!(words[..2], ["demo:", "ok:"], "{last}");

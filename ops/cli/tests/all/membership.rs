@@ -15,10 +15,9 @@ fn waiting_node(cluster: &Cluster, dir: &Path, node_id: u64) -> (String, String,
     let file: PathBuf = dir.join(format!("joins-{node_id}.toml"));
     let text = format!(
         "data_dir = {:?}\n[node]\nid = {node_id}\n[listen]\nclient = '{client}'\npeer = '{peer}'\nhttp = '{http}'\n\
-         [cluster]\nid = {}\nshards = {}\n",
+         [cluster]\nid = {}\n",
         dir.join(format!("joins-{node_id}")),
         layout["cluster_id"],
-        layout["shards"],
     );
     std::fs::write(&file, text).expect("the directory is writable");
     let log = std::fs::File::create(dir.join(format!("joins-{node_id}.log"))).expect("the directory is writable");

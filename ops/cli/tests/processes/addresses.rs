@@ -82,6 +82,7 @@ impl Machines {
     fn node(&self, node: usize, host: usize) -> Command {
         let mut command = cairn();
         command.arg("node").env("CAIRN_DATA_DIR", self.path(&format!("data-{node}")));
+        command.env("CAIRN_CLUSTER__SHARDS", "2");
         command.env("CAIRN_LISTEN__PEER", peer(host)).env("CAIRN_LISTEN__CLIENT", client(host));
         command
             .env("CAIRN_LISTEN__HTTP", format!("{}:0", ip(host)))

@@ -155,7 +155,7 @@ impl Deployment {
                 [members("voters"), members("learners")] == [BTreeSet::from_iter(ids.iter().copied()), BTreeSet::new()]
             };
             let are_ready = nodes.len() == 3 && nodes.iter().all(|node| node["state"] == "ready");
-            (are_ready && shards.len() == 2 && shards.iter().all(is_whole)).then_some(ids)
+            (are_ready && shards.len() == 1 && shards.iter().all(is_whole)).then_some(ids)
         });
         wait_for("every probe succeeds", || (1..=3).all(|node| self.is_alive(node) && self.is_ready(node)).then_some(()));
         ids

@@ -96,7 +96,8 @@ struct Load {
 impl Load {
     fn start(cluster: &Cluster, seed: u64) -> Self {
         let addresses = cluster.endpoints.split(',').map(str::to_owned);
-        let workload = Arc::new(ExternalWorkload::new(seed, addresses, 2));
+        let shards = wait_for("the shard count", || u16::try_from(cluster.status()?["shards"].as_array()?.len()).ok());
+        let workload = Arc::new(ExternalWorkload::new(seed, addresses, shards));
         let running = std::thread::Builder::new().spawn({
             let workload = Arc::clone(&workload);
             move || one_thread().block_on(workload.run())

@@ -57,7 +57,7 @@ impl Proxied {
         for (id, Listening { client, peer, http }) in (1..).zip(&nodes) {
             let mut text = format!(
                 "data_dir = {:?}\n[node]\nid = {id}\n[listen]\nclient = '{client}'\npeer = '{peer}'\nhttp = '{http}'\n\
-                 [advertise]\nclient = '{}'\n[raft]\nspread_leaders = false\n[cluster]\nid = '{cluster_id}'\njoin = {}\n",
+                 [advertise]\nclient = '{}'\n[raft]\nspread_leaders = false\n[cluster]\nid = '{cluster_id}'\nshards = 2\njoin = {}\n",
                 dir.join(format!("node-{id}")),
                 advertised[id - 1],
                 id > initial_members,

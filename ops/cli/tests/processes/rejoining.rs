@@ -39,6 +39,7 @@ impl Machines {
         command.env("CAIRN_DATA_DIR", self.cluster.dir.join(dir)).env("CAIRN_CLUSTER__SECRET", "known to the nodes of this test");
         command.env("CAIRN_LISTEN__PEER", addresses(&[self.ports[machine - 1]])).env("CAIRN_LISTEN__HTTP", "127.0.0.1:0");
         command.env("CAIRN_LISTEN__CLIENT", addresses(&[self.ports[machine + 2]]));
+        command.env("CAIRN_CLUSTER__SHARDS", "2");
         // A promotion waits for twice this timeout, which leaves time to interrupt it.
         command.env("CAIRN_RAFT__ELECTION_TIMEOUT_MS_MAX", "1500");
         let log = std::fs::File::options().create(true).append(true).open(self.cluster.log_file(machine));

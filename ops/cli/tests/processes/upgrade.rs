@@ -49,11 +49,21 @@ impl Build {
     }
 }
 
-/// Three nodes that the released build has bootstrapped and runs.
+/// Leaves the three nodes with the shard count unset, which means two to every release.
+fn unset_shard_count(cluster: &Cluster) {
+    for file in (1..=3).map(|node| cluster.settings_file(node)) {
+        let text = std::fs::read_to_string(&file).expect("the file is readable");
+        let (before, after) = text.split_once("shards = 2\n").expect("`dev` sets the count");
+        std::fs::write(file, [before, after].concat()).expect("the file is writable");
+    }
+}
+
+/// Three nodes with two shards, which the released build has bootstrapped and runs.
 fn released_cluster(dir: &Path) -> Cluster {
     let dev = Cluster::dev_with(Build::Released.command(), dir, &["--shards", "2"]);
     let mut cluster = Cluster::not_started(dir, &dev.endpoints, 3);
     assert_eq!(dev.stop(), 0);
+    unset_shard_count(&cluster);
     (1..=3).for_each(|node| cluster.start_node_with(node, Build::Released.command()));
     wait_until_healthy(&cluster);
     cluster
@@ -178,6 +188,11 @@ fn data_directories_of_every_release_open_under_their_cluster_id() {
         let exported = released(&["journal", "export"]).ok();
         assert_eq!(dev.stop(), 0);
 
+        let dev = Cluster::dev(&dir.cluster(), &[]);
+        assert!(dev.run(&["journal", "export"]).ok() == exported, "{release}");
+        unset_shard_count(&dev);
+        assert_eq!(dev.stop(), 0);
+
         let cluster = Cluster::nodes_of(&dir.cluster(), &endpoints, 3);
         assert_eq!(cluster.ready()["cluster_id"], cluster.layout()["cluster_id"], "{release}");
         assert!(cluster.run(&["journal", "export"]).ok() == exported, "{release}");
@@ -201,20 +216,49 @@ fn archive_of_the_released_agent_is_continued_and_restored() {
     assert_eq!(journals.sum::<u64>(), 2);
 }
 
+/// Starts a node of this build that waits to be added, with the shard count unset. Returns its peer address.
+fn joining_node(cluster: &Cluster, node: usize) -> (String, Process) {
+    let ports = cairn_bench::free_ports(2).expect("free ports");
+    let [client, peer] = [0, 1].map(|index| format!("127.0.0.1:{}", ports[index]));
+    let id = &cluster.layout()["cluster_id"];
+    let text = format!("node.id = {node}\ncluster.id = {id}\nlisten = {{ client = {client:?}, peer = {peer:?}, http = '' }}\n");
+    std::fs::write(cluster.settings_file(node), text).expect("the directory is writable");
+    let mut joining = cairn();
+    joining.args(["node", "--join", "--config"]).arg(cluster.settings_file(node)).arg("--data-dir").arg(cluster.data_dir(node));
+    (peer, Process(joining.stderr(File::create(cluster.log_file(node)).expect("a log")).spawn().expect("the binary runs")))
+}
+
 #[test]
 #[ignore = "needs the released binary: run `just compat`"]
 fn released_nodes_add_a_node_of_this_build() {
     let _serial = serialize_tests();
     let dir = ClusterDir::new();
     let cluster = released_cluster(&dir.cluster());
-    let [client, peer] = [0, 1].map(|_| format!("127.0.0.1:{}", cairn_bench::free_ports(1).expect("a free port")[0]));
-    let id = &cluster.layout()["cluster_id"];
-    let text = format!("node.id = 4\ncluster.id = {id}\nlisten = {{ client = {client:?}, peer = {peer:?}, http = '' }}\n");
-    std::fs::write(cluster.settings_file(4), text).expect("the directory is writable");
-    let mut joining = cairn();
-    joining.args(["node", "--join", "--config"]).arg(cluster.settings_file(4)).arg("--data-dir").arg(cluster.dir.join("node-4"));
-    let _joining = Process(joining.stderr(File::create(cluster.log_file(4)).expect("a log")).spawn().expect("the binary runs"));
+    let (peer, _joining) = joining_node(&cluster, 4);
     wait_for("it is added", || (Build::Released.run(&cluster.endpoints, &["cluster", "add", &peer]).code == 0).then_some(()));
     wait_until_healthy(&cluster);
     assert_eq!(cluster.ready()["nodes"][3]["version"], Build::Current.version());
+}
+
+#[test]
+#[ignore = "needs the released binary: run `just compat`"]
+fn upgraded_cluster_keeps_two_shards_when_it_adds_a_node_and_replaces_one() {
+    let _serial = serialize_tests();
+    let dir = ClusterDir::new();
+    let mut cluster = released_cluster(&dir.cluster());
+    Build::Released.run(&cluster.endpoints, &["journal", "import", SAMPLE]).ok();
+    let imported = Build::Released.run(&cluster.endpoints, &["journal", "export"]).ok();
+    roll(&mut cluster, Build::Current, || {});
+
+    let (peer, _added) = joining_node(&cluster, 4);
+    wait_for("it is added", || (cluster.run(&["cluster", "add", &peer]).code == 0).then_some(()));
+    cluster.kill_node(1);
+    let (peer, _replacement) = joining_node(&cluster, 5);
+    wait_for("it is replaced", || (cluster.run(&["cluster", "replace", "1", &peer]).code == 0).then_some(()));
+
+    cluster.endpoints = cluster.endpoints.split_once(',').expect("three endpoints").1.to_owned();
+    wait_until_healthy(&cluster);
+    let voters = || Some(cluster.status()?["shards"].as_array()?.iter().map(|shard| shard["voters"].clone()).collect::<Vec<_>>());
+    assert_eq!(wait_for("the status", voters), vec![serde_json::json!([2, 3, 4, 5]); 2]);
+    assert!(cluster.run(&["journal", "export"]).ok() == imported, "the events are intact");
 }

@@ -105,17 +105,19 @@ impl Cluster {
         cluster
     }
 
-    /// Starts `cairn dev` in `dir`.
+    /// Starts `cairn dev` in `dir`. A new cluster has two shards unless `more` has `--shards`, so that the tests cover several.
     pub fn dev(dir: &Path, more: &[&str]) -> Self {
         Self::dev_with(cairn(), dir, more)
     }
 
     /// Like [`Self::dev`], with another build of the binary.
     pub fn dev_with(mut binary: Command, dir: &Path, more: &[&str]) -> Self {
+        let has_count = more.contains(&"--shards") || dir.join("cluster.json").exists();
         let mut dev = binary
             .args(["dev", "--free-ports", "--dir"])
             .arg(dir)
             .args(more)
+            .args(if has_count { &[][..] } else { &["--shards", "2"] })
             .stdout(Stdio::piped())
             .spawn()
             .expect("the binary runs");

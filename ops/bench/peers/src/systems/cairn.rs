@@ -27,7 +27,9 @@ use crate::process::{Server, check_all_running, restart_all, stop_all, until_rea
 
 /// Environment variables with this prefix would override the nodes' settings.
 const VARIABLE_PREFIX: &str = "CAIRN_";
-/// Enough journals to reach every shard of a default cluster.
+/// The count that the published figures use. It is set, so that a baseline with another default has the same.
+const SHARDS: u16 = 2;
+/// Enough journals to reach each of [`SHARDS`].
 const RECONNECTING_READS: usize = 16;
 
 /// The Cairn driver.
@@ -169,7 +171,7 @@ impl Addresses {
         let Self { id, client, peer } = self;
         let mut text = format!(
             "data_dir = {data_dir:?}\n[node]\nid = {id}\n[listen]\nclient = \"{client}\"\npeer = \"{peer}\"\nhttp = \"\"\n[cluster]\n\
-             id = \"{cluster_id}\"\njoin = {}\n",
+             id = \"{cluster_id}\"\nshards = {SHARDS}\njoin = {}\n",
             founders.is_empty()
         );
         for Self { id, client, peer } in founders {

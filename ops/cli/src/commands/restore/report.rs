@@ -32,7 +32,7 @@ struct ShardReport {
 
 pub(super) fn print(restored: &Restored, dir: &Path, arguments: &SettingsArguments, output: Format) -> anyhow::Result<()> {
     let settings = &restored.settings;
-    let cluster = format!("--set cluster.id={} --set cluster.shards={}", settings.cluster.id, settings.cluster.shards);
+    let cluster = format!("--set cluster.id={} --set cluster.shards={}", settings.cluster.id, restored.source.shards);
     let mut start = vec!["cairn".to_owned(), "node".to_owned()];
     let (flags, secret_variables) = without_secrets(arguments.flags());
     start.extend(flags);

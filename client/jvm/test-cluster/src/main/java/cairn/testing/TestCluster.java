@@ -62,7 +62,7 @@ public final class TestCluster implements AutoCloseable {
    */
   private static List<String> layOut(Path dir) throws IOException {
     Process dev =
-        command("dev", "--free-ports", "--dir", dir.toString())
+        command("dev", "--shards", "2", "--free-ports", "--dir", dir.toString())
             .redirectError(Redirect.INHERIT)
             .start();
     try (BufferedReader output = dev.inputReader()) {
