@@ -1,0 +1,104 @@
+using System.Collections.Immutable;
+using Akka.Actor;
+using Akka.Persistence.Journal;
+using Cairn.Client;
+
+namespace Akka.Persistence.Cairn.Journal;
+
+/// <summary>The journal plugin, <c>akka.persistence.journal.cairn</c>.</summary>
+public sealed class CairnJournal : AsyncWriteJournal
+{
+    private readonly CairnClient _client;
+    private readonly Payloads _payloads;
+    private readonly bool _permanentDelete;
+    private readonly Appender _appender;
+
+    /// <summary>An actor that restarts must see the write that it left in flight.</summary>
+    private readonly KeyedLock _order = new();
+
+    /// <summary>Called by Akka.NET, which names the actor after the plugin's id.</summary>
+    public CairnJournal()
+    {
+        (_client, _payloads, _permanentDelete) = StoreSettings.OfJournal(Context.System, Self.Path.Name);
+        _appender = new Appender(_client);
+    }
+
+    /// <inheritdoc/>
+    public override async Task ReplayMessagesAsync(
+        IActorContext context,
+        string persistenceId,
+        long fromSequenceNr,
+        long toSequenceNr,
+        long max,
+        Action<IPersistentRepresentation> recoveryCallback)
+    {
+        await foreach (var page in _client.ReplayAsync(persistenceId, fromSequenceNr, toSequenceNr, max).ConfigureAwait(false))
+        {
+            foreach (var stored in page)
+            {
+                recoveryCallback(Deserialize(persistenceId, stored));
+            }
+        }
+    }
+
+    /// <inheritdoc/>
+    public override async Task<long> ReadHighestSequenceNrAsync(
+        string persistenceId, long fromSequenceNr, CancellationToken cancellationToken)
+    {
+        using var turn = await _order.EnterAsync(persistenceId).ConfigureAwait(false);
+        var highest = (await _client.HighestAsync(persistenceId, cancellationToken).ConfigureAwait(false)).Highest;
+        _appender.Recovered(persistenceId, highest);
+        return highest;
+    }
+
+    /// <inheritdoc/>
+    protected override async Task<IImmutableList<Exception?>?> WriteMessagesAsync(
+        IEnumerable<AtomicWrite> messages, CancellationToken cancellationToken)
+    {
+        if (Batch.Serialize(messages, _payloads) is not { } batch)
+        {
+            return null;
+        }
+        using var turn = await _order.EnterAsync(batch.PersistenceId).ConfigureAwait(false);
+        await _appender.AppendAsync(batch, cancellationToken).ConfigureAwait(false);
+        return batch.Rejections;
+    }
+
+    /// <inheritdoc/>
+    protected override async Task DeleteMessagesToAsync(string persistenceId, long toSequenceNr, CancellationToken cancellationToken)
+    {
+        long to;
+        // The bound is fixed before any later write, so that neither the deletion nor its retry takes later events.
+        using (await _order.EnterAsync(persistenceId).ConfigureAwait(false))
+        {
+            to = Math.Min(toSequenceNr, (await _client.HighestAsync(persistenceId, cancellationToken).ConfigureAwait(false)).Highest);
+        }
+        if (to > 0)
+        {
+            await _client.DeleteToAsync(persistenceId, to, _permanentDelete, cancellationToken).ConfigureAwait(false);
+        }
+    }
+
+    private Persistent Deserialize(string persistenceId, Wire.StoredEvent stored)
+    {
+        var item = stored.Event;
+        if (Payloads.IsDurableState(item))
+        {
+            throw new InvalidOperationException($"Persistence id [{persistenceId}] holds a durable state; give the actor another id");
+        }
+        try
+        {
+            return new Persistent(
+                _payloads.Deserialize(item.Payload),
+                item.SequenceNumber,
+                persistenceId,
+                item.AdapterManifest,
+                writerGuid: stored.WriterId,
+                timestamp: Payloads.Ticks(stored));
+        }
+        catch (Exception error)
+        {
+            throw Payloads.Unreadable($"event {item.SequenceNumber} of [{persistenceId}]", error);
+        }
+    }
+}

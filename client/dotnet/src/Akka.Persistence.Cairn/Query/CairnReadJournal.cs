@@ -1,0 +1,96 @@
+using Akka.Actor;
+using Akka.Configuration;
+using Akka.Persistence.Query;
+using Akka.Streams.Dsl;
+
+namespace Akka.Persistence.Cairn.Query;
+
+/// <summary>
+/// The read journal. Live queries are pushed on commit. A query resumes by itself on another node, and fails if none responds in time.
+/// Deleted events are absent.
+/// </summary>
+public sealed class CairnReadJournal :
+    IEventsByPersistenceIdQuery,
+    ICurrentEventsByPersistenceIdQuery,
+    IEventsByTagQuery,
+    ICurrentEventsByTagQuery,
+    IAllEventsQuery,
+    ICurrentAllEventsQuery,
+    IPersistenceIdsQuery,
+    ICurrentPersistenceIdsQuery
+{
+    /// <summary>The plugin id to pass to <c>ReadJournalFor</c>.</summary>
+    public const string Identifier = "akka.persistence.query.journal.cairn";
+
+    private const int ShardsMax = 64;
+
+    private readonly Deliveries _deliveries;
+    private readonly Envelopes _envelopes;
+
+    internal CairnReadJournal(ActorSystem system, QuerySettings settings)
+    {
+        _deliveries = new Deliveries(settings);
+        _envelopes = new Envelopes(new Payloads(system), Persistence.Instance.Apply(system).AdaptersFor(settings.WritePlugin));
+    }
+
+    /// <summary>The default settings, which Akka.NET looks up by this name.</summary>
+    public static Config DefaultConfiguration() => CairnPersistence.DefaultConfiguration;
+
+    /// <summary>One journal's events in an inclusive range. Completes when it reaches the upper bound.</summary>
+    public Source<EventEnvelope, NotUsed> EventsByPersistenceId(string persistenceId, long fromSequenceNr, long toSequenceNr) =>
+        Events(() => _deliveries.ByIdAsync(persistenceId, fromSequenceNr, toSequenceNr, current: false));
+
+    /// <summary>One journal's events in an inclusive range, as of the query's start. Fails if a deletion overtakes it.</summary>
+    public Source<EventEnvelope, NotUsed> CurrentEventsByPersistenceId(string persistenceId, long fromSequenceNr, long toSequenceNr) =>
+        Events(() => _deliveries.ByIdAsync(persistenceId, fromSequenceNr, toSequenceNr, current: true));
+
+    /// <summary>The events with a tag after an offset, and then new ones.</summary>
+    public Source<EventEnvelope, NotUsed> EventsByTag(string tag, Offset? offset = null) => Tagged(tag, offset, current: false);
+
+    /// <summary>The events with a tag after an offset, as of the query's start.</summary>
+    public Source<EventEnvelope, NotUsed> CurrentEventsByTag(string tag, Offset? offset = null) => Tagged(tag, offset, current: true);
+
+    /// <summary>All events after an offset, and then new ones.</summary>
+    public Source<EventEnvelope, NotUsed> AllEvents(Offset? offset = null) => Events(() => _deliveries.AcrossIdsAsync("", offset, false));
+
+    /// <summary>All events after an offset, as of the query's start.</summary>
+    public Source<EventEnvelope, NotUsed> CurrentAllEvents(Offset? offset = null) =>
+        Events(() => _deliveries.AcrossIdsAsync("", offset, true));
+
+    /// <summary>Each id that has ever had an event, once, and then new ones.</summary>
+    public Source<string, NotUsed> PersistenceIds() => Ids(current: false);
+
+    /// <summary>Each id that has ever had an event, once.</summary>
+    public Source<string, NotUsed> CurrentPersistenceIds() => Ids(current: true);
+
+    private static Source<T, NotUsed> Paged<T>(Func<CancellationToken, IAsyncEnumerable<IReadOnlyList<T>>> pages) =>
+        Source.FromGraph(new PagedSource<T>(pages));
+
+    private Source<EventEnvelope, NotUsed> Events(Func<IAsyncEnumerable<IEnumerable<Delivery>>> pages) =>
+        Paged(cancellation => _envelopes.OfAsync(pages(), cancellation));
+
+    private Source<EventEnvelope, NotUsed> Tagged(string tag, Offset? offset, bool current)
+    {
+        ArgumentException.ThrowIfNullOrEmpty(tag);
+        return Events(() => _deliveries.AcrossIdsAsync(tag, offset, current));
+    }
+
+    private Source<string, NotUsed> Ids(bool current) =>
+        Paged(_deliveries.ShardsAsync).MergeMany(
+            ShardsMax, shard => Paged(cancellation => _deliveries.IdsAsync(shard, current, cancellation)));
+}
+
+/// <summary>Creates the read journal. Akka.NET calls it.</summary>
+public sealed class CairnReadJournalProvider(ExtendedActorSystem system, Config config) : IReadJournalProvider
+{
+    /// <inheritdoc/>
+    public IReadJournal GetReadJournal()
+    {
+        // Akka.NET passes the section without its path, which errors must name.
+        const string Journals = "akka.persistence.query.journal";
+        var name = system.Settings.Config.GetConfig(Journals).AsEnumerable().FirstOrDefault(
+            item => $"{item.Value}" == $"{config.Root}").Key;
+        return new CairnReadJournal(
+            system, QuerySettings.Of(system, new Section(name is null ? "<read journal>" : $"{Journals}.{name}", config)));
+    }
+}

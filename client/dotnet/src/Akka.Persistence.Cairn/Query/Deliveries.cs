@@ -1,0 +1,166 @@
+using System.Runtime.CompilerServices;
+using Akka.Persistence.Query;
+using Cairn.Client;
+using Google.Protobuf;
+
+namespace Akka.Persistence.Cairn.Query;
+
+/// <summary>The stored events and ids that each query returns, in pages.</summary>
+internal sealed class Deliveries(QuerySettings settings)
+{
+    private const int ReadsInFlightMax = 64;
+
+    private readonly CairnClient _client = settings.Client;
+
+    /// <summary>Never changes, because a client stays with one cluster.</summary>
+    private Lineage? _lineage;
+
+    public async IAsyncEnumerable<IEnumerable<Delivery>> ByIdAsync(
+        string persistenceId, long from, long to, bool current, [EnumeratorCancellation] CancellationToken cancellation = default)
+    {
+        var lineage = await LineageAsync(cancellation).ConfigureAwait(false);
+        var pages = current
+            ? _client.ReplayAsync(persistenceId, from, to, long.MaxValue, cancellation)
+            : _client.FollowAsync(persistenceId, from, to, cancellation);
+        await foreach (var page in pages.ConfigureAwait(false))
+        {
+            yield return page.Select(stored => new Delivery(persistenceId, stored, lineage));
+        }
+    }
+
+    /// <summary>An empty tag selects all events.</summary>
+    public IAsyncEnumerable<IEnumerable<Delivery>> AcrossIdsAsync(string tag, Offset? offset, bool current) =>
+        settings.OffsetType == OffsetType.Sequence ? InOrderAsync(tag, offset, current) : AcrossShardsAsync(tag, offset, current);
+
+    public async IAsyncEnumerable<IReadOnlyList<int>> ShardsAsync([EnumeratorCancellation] CancellationToken cancellation)
+    {
+        yield return [.. Enumerable.Range(0, (await LineageAsync(cancellation).ConfigureAwait(false)).Shards)];
+    }
+
+    public async IAsyncEnumerable<IReadOnlyList<string>> IdsAsync(
+        int shard, bool current, [EnumeratorCancellation] CancellationToken cancellation)
+    {
+        var request = new Wire.FollowShardRequest { Shard = (uint)shard, Beginnings = true, Current = current };
+        await foreach (var message in _client.FollowShardAsync(request, cancellation).ConfigureAwait(false))
+        {
+            foreach (var ids in message.Beginnings.Select(beginning => beginning.PersistenceId).Chunk(ReadsInFlightMax))
+            {
+                var isState = await Task.WhenAll(ids.Select(id => IsDurableStateAsync(id, cancellation))).ConfigureAwait(false);
+                yield return [.. ids.Where((_, index) => !isState[index])];
+            }
+        }
+    }
+
+    private async ValueTask<Lineage> LineageAsync(CancellationToken cancellation) =>
+        _lineage ??= new Lineage(await _client.StatusAsync(cancellation).ConfigureAwait(false));
+
+    /// <summary>Only its events tell what a journal holds. A durable state always has one.</summary>
+    private async Task<bool> IsDurableStateAsync(string persistenceId, CancellationToken cancellation)
+    {
+        try
+        {
+            await foreach (var page in _client.ReplayAsync(persistenceId, 1, long.MaxValue, 1, cancellation).ConfigureAwait(false))
+            {
+                if (page.Count > 0)
+                {
+                    return Payloads.IsDurableState(page[0].Event);
+                }
+            }
+            return false;
+        }
+        catch (CairnException error) when (error.Failure.Reason == Wire.Reason.Gone)
+        {
+            return await IsDurableStateAsync(persistenceId, cancellation).ConfigureAwait(false);
+        }
+    }
+
+    private async IAsyncEnumerable<IEnumerable<Delivery>> InOrderAsync(
+        string tag, Offset? offset, bool current, [EnumeratorCancellation] CancellationToken cancellation = default)
+    {
+        var lineage = await LineageAsync(cancellation).ConfigureAwait(false);
+        if (lineage.Shards > 1)
+        {
+            throw new NotSupportedException(
+                $"The cluster has {lineage.Shards} shards, so its events have no single order for Sequence offsets. Use a cluster of one "
+                + "shard, or set offset-type = opaque in the read journal's section");
+        }
+        var after = offset is FromEnd fromEnd
+            ? await PositionBeforeLastAsync(fromEnd.Count, tag, cancellation).ConfigureAwait(false)
+            : lineage.PositionOf(offset, settings.ForeignOffsetsResumeAt);
+        var request = new Wire.FollowShardRequest { After = after, Tag = tag, Current = current };
+        await foreach (var message in _client.FollowShardAsync(request, cancellation).ConfigureAwait(false))
+        {
+            yield return message.Events.Select(item => new Delivery(item.PersistenceId, item.Event, lineage));
+        }
+    }
+
+    /// <summary>A shard can only be read forward, so this reads windows of doubling size back from its end.</summary>
+    private async Task<long> PositionBeforeLastAsync(int count, string tag, CancellationToken cancellation)
+    {
+        // One node's view may be behind, so the first window has no upper bound.
+        var start = (await _client.StatusAsync(cancellation).ConfigureAwait(false)).ShardStates[0].Position;
+        for (long window = count, end = long.MaxValue; end > 0; end = start, window *= 2)
+        {
+            start = Math.Max(start - window, 0);
+            var newest = new Queue<long>();
+            var request = new Wire.FollowShardRequest { After = start, Tag = tag, Current = true };
+            await foreach (var message in _client.FollowShardAsync(request, cancellation).ConfigureAwait(false))
+            {
+                foreach (var item in message.Events.Where(item => item.Event.Position <= end && !Payloads.IsDurableState(item.Event.Event)))
+                {
+                    newest.Enqueue(item.Event.Position);
+                    if (newest.Count > count)
+                    {
+                        newest.Dequeue();
+                    }
+                }
+                // A write that spans the bound is held back until its last event arrives.
+                if (message.FollowedTo >= end && !message.HasWriteGoesOnAt)
+                {
+                    break;
+                }
+            }
+            count -= newest.Count;
+            if (count == 0)
+            {
+                return newest.Peek() - 1;
+            }
+        }
+        return 0;
+    }
+
+    private async IAsyncEnumerable<IEnumerable<Delivery>> AcrossShardsAsync(
+        string tag, Offset? offset, bool current, [EnumeratorCancellation] CancellationToken cancellation = default)
+    {
+        var previous = offset switch
+        {
+            null or NoOffset or Sequence { Value: 0 } => new CairnOffset(ByteString.Empty),
+            CairnOffset ours => ours,
+            _ => throw new InvalidOffsetException(
+                $"[{offset}] is not an offset of this query. With offset-type = opaque, use a CairnOffset that it emitted, or NoOffset"),
+        };
+        var request = new Wire.SubscribeRequest { Offset = previous.Bytes, Tag = tag, Current = current };
+        var messages = _client.SubscribeAsync(request, cancellation).GetAsyncEnumerator(cancellation);
+        await using (messages.ConfigureAwait(false))
+        {
+            while (await NextAsync(messages).ConfigureAwait(false))
+            {
+                yield return messages.Current.Events
+                    .Select(item => new Delivery(item.PersistenceId, item.Event, previous, previous = new CairnOffset(item.Offset)))
+                    .ToList();
+            }
+        }
+    }
+
+    private static async ValueTask<bool> NextAsync(IAsyncEnumerator<Wire.SubscribeResponse> messages)
+    {
+        try
+        {
+            return await messages.MoveNextAsync().ConfigureAwait(false);
+        }
+        catch (CairnException error) when (error.Failure.Reason == Wire.Reason.Invalid)
+        {
+            throw new InvalidOffsetException(error.Message, error.Failure.Rewind is { } rewind ? new CairnOffset(rewind.Offset) : null);
+        }
+    }
+}

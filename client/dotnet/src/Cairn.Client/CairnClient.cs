@@ -1,0 +1,161 @@
+using System.Runtime.CompilerServices;
+using Cairn.Api.V1;
+using Request = Cairn.Api.V1.PipelineRequest.Types.Request;
+
+namespace Cairn.Client;
+
+/// <summary>
+/// A thread-safe client for one cluster. A call is retried, on other endpoints too, until its outcome is known or its timeout ends. It
+/// then fails with a <see cref="CairnException"/>, or an <see cref="UnknownOutcomeException"/> if it may have been applied. Concurrent
+/// calls have no order, so keep one write in flight per journal. All reads are linearizable.
+/// </summary>
+/// <param name="settings">The constructor checks them and reads their files. The client connects on its first call.</param>
+/// <param name="warn">Receives what no call reports: that changed credential files are invalid.</param>
+public sealed partial class CairnClient(ClientSettings settings, Action<string>? warn = null) : IDisposable
+{
+    private readonly Connections _connections = new(settings, warn);
+
+    /// <summary>The total time for one call.</summary>
+    public TimeSpan Timeout { get; } = settings.Timeout;
+
+    /// <summary>
+    /// Stores atomic writes, at most once. Set <c>After</c>, and a writer id that is unique to the writer's incarnation. Fails unless
+    /// every atomic write is stored, so a conflict is an exception.
+    /// </summary>
+    public async Task<WriteResponse> WriteAsync(WriteRequest request, CancellationToken cancellation = default)
+    {
+        // The node would end the pipeline that all writers share.
+        var bytes = Limits.AtMost(request.CalculateSize(), Limits.RequestBytesMax, "bytes in a write request");
+        var operation = Command("write to", request.PersistenceId, cancellation);
+        var response = (await operation.PipelineAsync(new Request { Write = request }, bytes).ConfigureAwait(false)).Write;
+        var stored = response.Outcomes.Count(outcome => outcome.Stored is not null);
+        if (stored == request.AtomicWrites.Count)
+        {
+            return response;
+        }
+        var refusal = response.Outcomes.FirstOrDefault(outcome => outcome.Refused is not null)?.Refused
+            ?? Failures.Permanent(Reason.Unknown, "the response lacks an outcome");
+        if (stored > 0)
+        {
+            throw operation.GiveUp(new Failure(refusal) { Applied = Applied.Maybe });
+        }
+        // An earlier attempt that is still in flight would be stored if the journal reached `After`.
+        var settles = refusal.Reason is Reason.Fenced or Reason.EpochMoved
+            || (refusal.Reason == Reason.Conflict && refusal.Highest >= request.After);
+        throw settles ? operation.Refused(refusal) : operation.GiveUp(refusal);
+    }
+
+    /// <summary>Reads a journal's highest sequence number, which is 0 if it was never written.</summary>
+    public async Task<HighestResponse> HighestAsync(string persistenceId, CancellationToken cancellation = default)
+    {
+        var request = new Request { Highest = new HighestRequest { PersistenceId = persistenceId } };
+        return (await Read("read of", persistenceId, cancellation).PipelineAsync(request).ConfigureAwait(false)).Highest;
+    }
+
+    /// <summary>
+    /// Deletes events up to and including <paramref name="to"/>, and frees their space if <paramref name="permanent"/> is set. Pass a
+    /// number that the journal has reached, or a retry could delete events that are written in the meantime.
+    /// </summary>
+    public async Task DeleteToAsync(string persistenceId, long to, bool permanent, CancellationToken cancellation = default)
+    {
+        var request = new Request { DeleteTo = new DeleteToRequest { PersistenceId = persistenceId, To = to, Permanent = permanent } };
+        await Command("deletion in", persistenceId, cancellation).PipelineAsync(request).ConfigureAwait(false);
+    }
+
+    /// <summary>
+    /// Reads up to <paramref name="max"/> events in an inclusive range, in pages, from one state of the journal. Fails with
+    /// <see cref="Reason.Gone"/> instead of skipping events that are deleted meanwhile.
+    /// </summary>
+    public async IAsyncEnumerable<IReadOnlyList<StoredEvent>> ReplayAsync(
+        string persistenceId, long from, long to, long max, [EnumeratorCancellation] CancellationToken cancellation = default)
+    {
+        var operation = Read("read of", persistenceId, cancellation);
+        var replay = new ReplayRequest { PersistenceId = persistenceId, From = Math.Max(from, 1), To = to, Max = max };
+        if (replay.From > to || max <= 0)
+        {
+            yield break;
+        }
+        // Most journals are short, and an RPC would cost more than their events.
+        var inline = (await operation.PipelineAsync(new Request { Replay = replay }).ConfigureAwait(false)).Short.Messages;
+        foreach (var message in inline)
+        {
+            yield return ReplayResponse.Parser.ParseFrom(message).Events;
+        }
+        if (inline.Count == 0)
+        {
+            await foreach (var message in operation.StreamAsync(new ReplayResumption(replay.Clone())).ConfigureAwait(false))
+            {
+                yield return message.Events;
+            }
+        }
+    }
+
+    /// <summary>Streams a journal's events in an inclusive range, and waits for those that are not written yet.</summary>
+    public async IAsyncEnumerable<IReadOnlyList<StoredEvent>> FollowAsync(
+        string persistenceId, long from, long to, [EnumeratorCancellation] CancellationToken cancellation = default)
+    {
+        var operation = Read("read of", persistenceId, cancellation);
+        var request = new FollowRequest { PersistenceId = persistenceId, From = Math.Max(from, 1) };
+        if (request.From <= to)
+        {
+            await foreach (var message in operation.StreamAsync(new FollowResumption(request, to)).ConfigureAwait(false))
+            {
+                yield return message.Events;
+            }
+        }
+    }
+
+    /// <summary>Streams a shard's events in commit order, or its persistence ids. A message has only whole atomic writes.</summary>
+    public IAsyncEnumerable<FollowShardResponse> FollowShardAsync(FollowShardRequest request, CancellationToken cancellation = default) =>
+        Subscription(request.Tag, cancellation).StreamAsync(new FollowShardResumption(request.Clone()));
+
+    /// <summary>
+    /// Streams the events of all shards. A message has only whole atomic writes, so resume from the offset of an event, not of a message.
+    /// A current stream that had to resume may include newer events.
+    /// </summary>
+    public IAsyncEnumerable<SubscribeResponse> SubscribeAsync(SubscribeRequest request, CancellationToken cancellation = default) =>
+        Subscription(request.Tag, cancellation).StreamAsync(new SubscribeResumption(request.Clone()));
+
+    /// <summary>Reads the status of a member that has data in every shard, and so knows the cluster's ancestors.</summary>
+    public Task<StatusResponse> StatusAsync(CancellationToken cancellation = default) =>
+        StatusAsync(
+            Timeout, status => status.ShardStates.Any(shard => shard.AppliedIndex == 0) ? "the node is starting" : "", cancellation);
+
+    /// <summary>Fails unless a node reports that it is ready within <paramref name="timeout"/>.</summary>
+    public Task CheckReadyAsync(TimeSpan timeout, CancellationToken cancellation = default) =>
+        StatusAsync(timeout, status => string.Join("; ", status.NotReady), cancellation);
+
+    /// <summary>Closes the connections and fails the calls in progress.</summary>
+    public void Dispose() => _connections.Dispose();
+
+    private Task<StatusResponse> StatusAsync(TimeSpan timeout, Func<StatusResponse, string> objection, CancellationToken cancellation)
+    {
+        var operation = new Operation(_connections, timeout, "status request", null, isCommand: false, cancellation);
+        return operation.RunAsync(async () =>
+        {
+            var status = await operation.StatusAsync().ConfigureAwait(false);
+            return objection(status) is { Length: > 0 } reason ? throw new AttemptException(Failures.Unavailable(reason)) : status;
+        });
+    }
+
+    private Operation Command(string action, string persistenceId, CancellationToken cancellation)
+    {
+        Limits.CheckPersistenceId(persistenceId);
+        return new Operation(_connections, Timeout, action, persistenceId, isCommand: true, cancellation);
+    }
+
+    private Operation Read(string action, string persistenceId, CancellationToken cancellation)
+    {
+        Limits.CheckPersistenceId(persistenceId);
+        return new Operation(_connections, Timeout, action, persistenceId, isCommand: false, cancellation);
+    }
+
+    private Operation Subscription(string tag, CancellationToken cancellation)
+    {
+        if (tag.Length > 0)
+        {
+            Limits.CheckTag(tag);
+        }
+        return new Operation(_connections, Timeout, "subscription", null, isCommand: false, cancellation);
+    }
+}

@@ -1,0 +1,114 @@
+using Cairn.Api.V1;
+using Grpc.Core;
+
+namespace Cairn.Client;
+
+/// <summary>The progress of a server stream, from which it can be opened again on any node.</summary>
+internal abstract class Resumption<T>
+{
+    public bool IsComplete { get; protected set; }
+
+    /// <summary>How long an open stream may be silent, besides the usual timeout. A node reports progress at least every 10 s.</summary>
+    public virtual TimeSpan SilenceMax => TimeSpan.FromSeconds(15);
+
+    public abstract AsyncServerStreamingCall<T> Open(Connection connection, CallOptions options);
+
+    /// <summary>Records a message, and may remove what the caller must not see from it.</summary>
+    public abstract void Advance(T message);
+}
+
+/// <summary>A replay, which stays within the journal state of its first message.</summary>
+internal sealed class ReplayResumption(ReplayRequest request) : Resumption<ReplayResponse>
+{
+    private bool _started;
+
+    public override TimeSpan SilenceMax => TimeSpan.Zero;
+
+    public override AsyncServerStreamingCall<ReplayResponse> Open(Connection connection, CallOptions options) =>
+        connection.Journal.Replay(request.Clone(), options);
+
+    public override void Advance(ReplayResponse message)
+    {
+        if (message.State is { } state)
+        {
+            if (_started && state.DeletedTo >= request.From)
+            {
+                throw new AttemptException(Failures.Permanent(Reason.Gone, "events were deleted during the read"));
+            }
+            _started = true;
+            request.From = Math.Max(request.From, state.DeletedTo + 1);
+            request.To = Math.Min(request.To, state.Highest);
+        }
+        if (message.Events.Count > 0)
+        {
+            request.From = message.Events[^1].Event.SequenceNumber + 1;
+            request.Max -= message.Events.Count;
+        }
+        IsComplete = message.End is not null || request.From > request.To || request.Max == 0;
+    }
+}
+
+/// <summary>One journal's events up to <c>to</c>, in whole atomic writes.</summary>
+internal sealed class FollowResumption(FollowRequest request, long to) : Resumption<FollowResponse>
+{
+    private readonly PartialWrite<StoredEvent> _partial = new(stored => stored);
+
+    public override AsyncServerStreamingCall<FollowResponse> Open(Connection connection, CallOptions options) =>
+        connection.Journal.Follow(request.Clone(), options);
+
+    public override void Advance(FollowResponse message)
+    {
+        if (message.FollowedTo >= request.From)
+        {
+            request.From = message.FollowedTo + 1;
+            _partial.HoldBack(message.Events, message.HasWriteGoesOnAt ? message.WriteGoesOnAt : null);
+            message.Events.RemoveTail(stored => stored.Event.SequenceNumber > to);
+        }
+        IsComplete = (_partial.First?.Event.SequenceNumber ?? request.From) > to;
+    }
+}
+
+/// <summary>A shard's events in whole atomic writes, or its new ids. A current stream ends at the state of its first message.</summary>
+internal sealed class FollowShardResumption(FollowShardRequest request) : Resumption<FollowShardResponse>
+{
+    private readonly PartialWrite<ShardEvent> _partial = new(item => item.Event, item => item.PersistenceId);
+    private long? _end;
+
+    public override AsyncServerStreamingCall<FollowShardResponse> Open(Connection connection, CallOptions options) =>
+        connection.Journal.FollowShard(request.Clone(), options);
+
+    public override void Advance(FollowShardResponse message)
+    {
+        if (message.HasStateTo && message.StateTo < (_end ??= message.StateTo))
+        {
+            throw new AttemptException(Failures.Permanent(Reason.Damaged, "the node has a shorter history than the previous one"));
+        }
+        if (message.FollowedTo > request.After)
+        {
+            request.After = message.FollowedTo;
+            _partial.HoldBack(message.Events, message.HasWriteGoesOnAt ? message.WriteGoesOnAt : null);
+            message.Events.RemoveTail(item => item.Event.Position > _end);
+            message.Beginnings.RemoveTail(beginning => beginning.Position > _end);
+        }
+        IsComplete = message.End || request.After >= _end;
+    }
+}
+
+/// <summary>The events of all shards, in whole atomic writes.</summary>
+internal sealed class SubscribeResumption(SubscribeRequest request) : Resumption<SubscribeResponse>
+{
+    private readonly PartialWrite<SubscribedEvent> _partial = new(item => item.Event, item => item.PersistenceId);
+
+    public override AsyncServerStreamingCall<SubscribeResponse> Open(Connection connection, CallOptions options) =>
+        connection.Streams.Subscribe(request.Clone(), options);
+
+    public override void Advance(SubscribeResponse message)
+    {
+        request.Offset = message.Offset;
+        if (message.Events.Count > 0)
+        {
+            _partial.HoldBack(message.Events, message.WriteContinues ? PartialWrite<SubscribedEvent>.AnyPosition : null);
+        }
+        IsComplete = request.Current && message.CaughtUp;
+    }
+}
