@@ -1,4 +1,5 @@
 using System.Net;
+using Cairn.Api.V1;
 
 namespace Cairn.Client;
 
@@ -22,7 +23,7 @@ internal sealed class Connections : IDisposable
     private readonly object _reloadGate = new();
     private Credentials _credentials;
     private Connection _current;
-    private string? _clusterId;
+    private volatile string? _clusterId;
     private string? _reloadError;
     private volatile bool _disposed;
 
@@ -45,7 +46,24 @@ internal sealed class Connections : IDisposable
     /// <summary>The first cluster that responded. All later calls are bound to it, because another one may reuse an address.</summary>
     public string? ClusterId => _clusterId;
 
-    public void Pin(string clusterId) => Interlocked.CompareExchange(ref _clusterId, clusterId, null);
+    /// <summary>
+    /// Also moves to the leader, if one of the endpoints leads every shard, which saves a hop. Only once, because a client that cannot
+    /// reach the leader must stay with a node that can.
+    /// </summary>
+    public void Pin(StatusResponse status)
+    {
+        var leader = status.Nodes.FirstOrDefault(node => status.ShardStates.All(shard => shard.Leader == node.NodeId));
+        var index = Array.FindIndex(_endpoints, endpoint => $"{endpoint.Host}:{endpoint.Port}" == leader?.ClientAddress);
+        lock (_gate)
+        {
+            if (_clusterId is null && index >= 0 && leader?.NodeId != status.NodeId)
+            {
+                _turn = index;
+                Replace();
+            }
+            _clusterId ??= status.ClusterId;
+        }
+    }
 
     /// <summary>The caller releases the connection.</summary>
     public Connection Acquire()

@@ -198,7 +198,7 @@ internal sealed class Operation(
     {
         if (connections.ClusterId is null)
         {
-            connections.Pin((await StatusAsync().ConfigureAwait(false)).ClusterId);
+            connections.Pin(await StatusAsync().ConfigureAwait(false));
         }
     }
 
