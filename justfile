@@ -46,6 +46,10 @@ jvm-manual:
     cargo build --release
     mvn -f client/jvm -pl pekko -am test -Dgroups=manual -DexcludedGroups= -Dcairn.binary=target/release/cairn
 
+# Compare the Akka.NET journal with Akka.Persistence.Sql. Needs the .NET 10 SDK and PostgreSQL.
+dotnet-bench *arguments:
+    cargo build --release
+    CAIRN="${CARGO_TARGET_DIR:-$PWD/target}/release/cairn" dotnet run -c Release --project client/dotnet/bench -- {{arguments}}
 # Run the checks that are too slow for `check`.
 slow: compat (fuzz "60")
     cargo simulate run --seeds 200

@@ -69,7 +69,13 @@ internal sealed class Operation(
             try
             {
                 await PinAsync().ConfigureAwait(false);
-                return await attempt().ConfigureAwait(false);
+                var result = await attempt().ConfigureAwait(false);
+                // A pipeline returns its failures. An exception for each of thousands of requests would slow a failover.
+                if (result is not Response { Failure: not null } failed)
+                {
+                    return result;
+                }
+                failure = failed.Failure;
             }
             catch (Exception error)
             {
@@ -84,13 +90,12 @@ internal sealed class Operation(
     }
 
     /// <summary>Sends a request on a pipeline until its response is not a failure.</summary>
-    public Task<Response> PipelineAsync(Request request, int bytes = 0) => RunAsync(async () =>
+    public Task<Response> PipelineAsync(Request request, int bytes = 0) => RunAsync(() =>
     {
         var inlineRead = request.KindCase is Request.KindOneofCase.Replay or Request.KindOneofCase.Recover;
         // A pipeline sets the id of its request, and may still be encoding that of an earlier attempt.
         var own = _pauseMillis == PauseMillisMin ? request : request.Clone();
-        var response = await Connection.PipelineFor(inlineRead, connections.ClusterId).Submit(this, own, bytes).ConfigureAwait(false);
-        return response.Failure is null ? response : throw new AttemptException(response.Failure);
+        return Connection.PipelineFor(inlineRead, connections.ClusterId).Submit(this, own, bytes);
     });
 
     /// <summary>Reads a server stream. Each message has the whole timeout, and a retry opens a new stream at the same point.</summary>

@@ -44,26 +44,32 @@ internal sealed class Pipeline
 
     public bool IsClosed => _closedBy is not null;
 
+    /// <summary>
+    /// As in Nagle's algorithm, a batch that is small beside the requests in flight waits for more, or for the next response or sweep.
+    /// Otherwise a busy client sends a message for every few requests, which costs both sides more than the requests do.
+    /// </summary>
+    private int BatchRequestsMin => Math.Clamp(_inFlight.Count / 4, 1, 256);
+
     /// <summary>Returns the node's response, or else a response with the failure that ended the wait.</summary>
     public Task<Response> Submit(Operation operation, Request request, int bytes)
     {
         var pending = new Pending(operation, request, bytes);
-        bool wasIdle;
+        bool isDue;
         lock (_gate)
         {
             if (_closedBy is not null)
             {
                 return Task.FromResult(new Response { Failure = _closedBy });
             }
-            wasIdle = _queued.Count == 0;
             _queued.Enqueue(pending);
+            isDue = _queued.Count == BatchRequestsMin;
             if (!_sweeping)
             {
                 _sweeping = true;
                 _ = Task.Run(SweepAsync);
             }
         }
-        if (wasIdle)
+        if (isDue)
         {
             _wake.Writer.TryWrite(true);
         }
@@ -82,7 +88,7 @@ internal sealed class Pipeline
             while (await _wake.Reader.WaitToReadAsync().ConfigureAwait(false))
             {
                 _wake.Reader.TryRead(out _);
-                while (NextBatch() is { } batch)
+                for (var batch = NextBatch(evenIfSmall: true); batch is not null; batch = NextBatch(evenIfSmall: false))
                 {
                     await _call.RequestStream.WriteAsync(batch).ConfigureAwait(false);
                 }
@@ -94,12 +100,16 @@ internal sealed class Pipeline
         }
     }
 
-    private PipelineRequest? NextBatch()
+    private PipelineRequest? NextBatch(bool evenIfSmall)
     {
         var batch = new PipelineRequest();
         var bytes = 0;
         lock (_gate)
         {
+            if (!evenIfSmall && _queued.Count < BatchRequestsMin)
+            {
+                return null;
+            }
             while (batch.Requests.Count < BatchRequestsMax && _inFlight.Count < InFlightMax && _queued.TryPeek(out var pending))
             {
                 bytes += pending.Bytes;
@@ -139,7 +149,6 @@ internal sealed class Pipeline
     {
         lock (_gate)
         {
-            var wasFull = _inFlight.Count == InFlightMax;
             foreach (var response in message.Responses)
             {
                 if (_inFlight.Remove(response.RequestId, out var pending))
@@ -147,7 +156,7 @@ internal sealed class Pipeline
                     pending.TrySetResult(response);
                 }
             }
-            if (wasFull)
+            if (_queued.Count > 0)
             {
                 _wake.Writer.TryWrite(true);
             }
@@ -176,6 +185,7 @@ internal sealed class Pipeline
                     return;
                 }
             }
+            _wake.Writer.TryWrite(true);
         }
     }
 

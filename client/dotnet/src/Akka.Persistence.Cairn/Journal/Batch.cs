@@ -51,7 +51,7 @@ internal sealed class Batch(string persistenceId, string writerId, long first)
     {
         try
         {
-            var write = new Wire.AtomicWrite();
+            var write = new Wire.AtomicWrite { Events = { Capacity = events.Count } };
             for (var index = 0; index < events.Count; index++)
             {
                 write.Events.Add(ToEvent(events[index], payloads));

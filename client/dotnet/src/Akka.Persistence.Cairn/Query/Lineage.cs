@@ -61,8 +61,7 @@ internal sealed class Lineage
         if (Array.FindIndex(_ancestors, ancestor => ancestor.Prefix == prefix) is not (>= 0 and var index))
         {
             throw new InvalidOffsetException(
-                $"Offset {value} is from another cluster, or was rounded where it is stored. Check the endpoints and that offsets are "
-                + "stored as 64-bit integers, or rebuild the projection from NoOffset");
+                $"Offset {value} is from another cluster. Check the endpoints, or rebuild the projection from NoOffset");
         }
         var rewindTo = OffsetAt(_ancestors[index].Fork);
         return position <= _ancestors[index].Fork
