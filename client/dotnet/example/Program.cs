@@ -1,5 +1,4 @@
 // Fills sharded shopping carts, checks them out, and prints what a projection has counted. CAIRN_ENDPOINTS names the cluster.
-using System.Collections.Immutable;
 using System.Threading.Channels;
 using Akka.Actor;
 using Akka.Cluster;
@@ -26,7 +25,7 @@ builder.Services.AddAkka("shop", akka => akka
         id => Props.Create(() => new ShoppingCart(id)),
         HashCodeMessageExtractor.Create(10, _ => null),
         new ShardOptions { StateStoreMode = StateStoreMode.DData })
-    .WithActors((system, _) => system.ActorOf(Props.Create(() => new SalesProjection(publish)), "sales")));
+    .WithActors((system, _) => system.ActorOf(SalesProjection.Supervised(publish), "sales")));
 
 using var host = builder.Build();
 await host.StartAsync();
@@ -35,14 +34,12 @@ await cluster.JoinAsync(cluster.SelfAddress);
 
 var carts = host.Services.GetRequiredService<ActorRegistry>().Get<ShoppingCart>();
 var patience = TimeSpan.FromSeconds(60);
-Task<ImmutableDictionary<string, int>> Send(string cart, object command) =>
-    carts.Ask<ImmutableDictionary<string, int>>(new ShardingEnvelope(cart, command), patience);
-static string Describe(ImmutableDictionary<string, int> items) =>
-    string.Join(", ", items.OrderBy(item => item.Key, StringComparer.Ordinal).Select(item => $"{item.Value} {item.Key}"));
+Task<Line[]> Send(string cart, object command) => carts.Ask<Line[]>(new ShardingEnvelope(cart, command), patience);
+static string Describe(IEnumerable<Line> lines) => string.Join(", ", lines);
 
 foreach (var (cart, item, quantity) in new[] { ("1", "socks", 2), ("2", "socks", 3), ("1", "boots", 1), ("3", "maps", 4) })
 {
-    Console.WriteLine($"Cart {cart} holds {Describe(await Send(cart, new AddItem(item, quantity)))}");
+    Console.WriteLine($"Cart {cart} holds {Describe(await Send(cart, new AddItem(new Line(item, quantity))))}");
 }
 foreach (var cart in Enumerable.Range(1, 2).Select(number => $"{number}"))
 {

@@ -1,6 +1,7 @@
-using System.Collections.Immutable;
 using Akka;
 using Akka.Actor;
+using Akka.Event;
+using Akka.Pattern;
 using Akka.Persistence;
 using Akka.Persistence.Cairn.Query;
 using Akka.Persistence.Query;
@@ -10,7 +11,7 @@ using Akka.Streams.Dsl;
 namespace Cairn.Example;
 
 /// <summary>The totals and the offset are stored together, so that each sale counts once.</summary>
-public sealed record Sales(ImmutableDictionary<string, int> Totals, long Offset);
+public sealed record Sales(Line[] Totals, long Offset);
 
 /// <summary>Counts the sold items of all carts, and publishes the new totals with each sale.</summary>
 public sealed class SalesProjection : ReceivePersistentActor
@@ -31,14 +32,19 @@ public sealed class SalesProjection : ReceivePersistentActor
             publish(envelope.PersistenceId, sales);
             Sender.Tell(Done.Instance);
         }));
-        // The restart continues from the stored offset.
-        Command<Status.Failure>(failure => throw failure.Cause);
+        Command<Status.Failure>(failure =>
+        {
+            Log.Error(failure.Cause, "The query has failed");
+            Context.Stop(Self);
+        });
     }
 
     public override string PersistenceId => "projection|sales";
 
-    private Sales Add(EventEnvelope envelope) => new(
-        ((CheckedOut)envelope.Event).Items.Aggregate(
-            _sales.Totals, (totals, sold) => totals.SetItem(sold.Key, totals.GetValueOrDefault(sold.Key) + sold.Value)),
-        ((Sequence)envelope.Offset).Value);
+    /// <summary>After a failed query or persist, it starts again and continues from the stored offset.</summary>
+    public static Props Supervised(Action<string, Sales> publish) => BackoffSupervisor.Props(Backoff.OnStop(
+        Props.Create(() => new SalesProjection(publish)), "projection", TimeSpan.FromSeconds(1), TimeSpan.FromSeconds(30), 0.2, -1));
+
+    private Sales Add(EventEnvelope envelope) =>
+        new(Line.Sum([.. _sales.Totals, .. ((CheckedOut)envelope.Event).Lines]), ((Sequence)envelope.Offset).Value);
 }

@@ -1,4 +1,6 @@
 using System.Diagnostics;
+using System.Net;
+using System.Net.Sockets;
 using System.Reflection;
 using Cairn.Api.V1;
 using Cairn.Client;
@@ -16,6 +18,7 @@ public sealed class TestCluster : IAsyncDisposable
     private static readonly Lazy<Task<string>> Binary = new(FindBinaryAsync);
 
     private readonly Process?[] _nodes;
+    private readonly List<UdpClient> _reservations;
     private IReadOnlyDictionary<string, string> _variables = new Dictionary<string, string>();
 
     private TestCluster(string directory, string[] addresses)
@@ -23,6 +26,9 @@ public sealed class TestCluster : IAsyncDisposable
         (Directory, Addresses) = (directory, addresses);
         _nodes = new Process[addresses.Length];
         Settings = new ClientSettings { Endpoints = Endpoints };
+        // `cairn dev --free-ports` skips a block of 32 ports whose last one has a UDP socket.
+        var lastPorts = addresses.Select(address => IPEndPoint.Parse(address).Port | 31).Distinct();
+        _reservations = [.. lastPorts.Select(port => new UdpClient(new IPEndPoint(IPAddress.Loopback, port)))];
     }
 
     public string Directory { get; }
@@ -128,6 +134,7 @@ public sealed class TestCluster : IAsyncDisposable
     public async ValueTask DisposeAsync()
     {
         await KillAllAsync();
+        _reservations.ForEach(reservation => reservation.Dispose());
         System.IO.Directory.Delete(Directory, recursive: true);
     }
 
@@ -144,9 +151,10 @@ public sealed class TestCluster : IAsyncDisposable
         {
             if (line.Split(EndpointsMarker) is [_, var endpoints])
             {
+                var cluster = new TestCluster(directory, endpoints.Split(','));
                 await Processes.SignalAsync(dev, "TERM");
                 await dev.WaitForExitAsync();
-                return new TestCluster(directory, endpoints.Split(','));
+                return cluster;
             }
         }
         throw new InvalidOperationException($"cairn dev did not start: {await errors}");

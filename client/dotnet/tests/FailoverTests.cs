@@ -69,10 +69,12 @@ public sealed class FailoverTests(ITestOutputHelper output)
         await cluster.KillAllAsync();
 
         var load = plugins.Snapshots.Ask<LoadSnapshotFailed>(new LoadSnapshot(id, SnapshotSelectionCriteria.Latest, 9));
+        var queued = plugins.Snapshots.Ask<LoadSnapshotFailed>(new LoadSnapshot(id, SnapshotSelectionCriteria.Latest, 9));
         var query = Assert.ThrowsAsync<CairnException>(() => plugins.AllAsync(plugins.Queries.AllEvents()));
         var replay = Assert.ThrowsAsync<CairnException>(() => plugins.ReplayAsync("another"));
         var write = Assert.IsType<WriteMessageFailure>((await plugins.SendAsync(PluginTest.Atomic(id, "writer", 2, "lost")))[0]);
         Assert.All([write.Cause, (await load).Cause, await query, await replay], error => Assert.IsAssignableFrom<CairnException>(error));
+        Assert.Contains("was not sent", (await queued).Cause.Message);
 
         await cluster.RestartStoppedNodesAsync();
         await plugins.WriteAsync(id, 2, "b");

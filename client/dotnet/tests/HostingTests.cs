@@ -1,4 +1,5 @@
 using Akka.Configuration;
+using Akka.Hosting;
 using Akka.Persistence.Cairn;
 using Akka.Persistence.Cairn.Hosting;
 using Akka.Persistence.Cairn.Query;
@@ -52,6 +53,17 @@ public sealed class HostingTests
     }
 
     [Fact]
+    public async Task Unset_options_leave_the_values_of_HOCON()
+    {
+        string[] keys = [$"{CairnPersistence.JournalId}.serializer", $"{CairnPersistence.SnapshotStoreId}.serializer"];
+        await using var application = await Application.StartAsync(akka => akka
+            .AddHocon($"{keys[0]} = json, {keys[1]} = json, {CairnPersistence.JournalId}.permanent-delete = off", HoconAddMode.Prepend)
+            .WithCairnPersistence("127.0.0.1:1"));
+        Assert.Equal(["json", "json"], keys.Select(key => application.System.Settings.Config.GetString(key)));
+        Assert.False(StoreSettings.OfJournal(application.System, CairnPersistence.JournalId).PermanentDelete);
+    }
+
+    [Fact]
     public void Options_reach_the_settings_as_text()
     {
         const string Text = "C:\\temp\\new ü \"${x}\" # }\n y = z";
@@ -68,8 +80,14 @@ public sealed class HostingTests
             Token = "a+b/c=",
             AllowPlaintextToken = true,
         };
-        var options = new CairnJournalOptions { Client =
-            client, PermanentDelete = false, OffsetType = OffsetType.Opaque, ForeignOffsetsResumeAt = 7 };
+        var options = new CairnJournalOptions
+        {
+            Client =
+            client,
+            PermanentDelete = false,
+            OffsetType = OffsetType.Opaque,
+            ForeignOffsetsResumeAt = 7
+        };
         var config = options.ToConfig();
         var settings = new ClientConfig(config, [Section.Of(config, options.PluginId)], _ => null).Settings();
         Assert.Equivalent(client, settings);

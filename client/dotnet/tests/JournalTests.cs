@@ -93,6 +93,16 @@ public sealed class JournalTests(TwoShards shared, ITestOutputHelper output)
     }
 
     [Fact]
+    public async Task Batch_that_fails_after_its_first_request_is_not_reported_as_without_effect()
+    {
+        var id = Ids.InHalf(1);
+        // The second request is invalid, because it repeats a number.
+        var replies = await SendAsync([.. Enumerable.Range(1, 1_001).Append(1_001).Select(number => Atomic(id, "w", number, "a"))]);
+        Assert.Contains("up to 1000", Assert.IsType<UnknownOutcomeException>(((WriteMessageFailure)replies[0]).Cause).Message);
+        Assert.Equal(1_000, (await ReplayAsync(id)).Highest);
+    }
+
+    [Fact]
     public async Task Recovery_sees_the_write_that_is_in_flight()
     {
         var id = Ids.InHalf(0);

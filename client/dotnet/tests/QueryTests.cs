@@ -217,7 +217,7 @@ public sealed class SequenceQueryTests(DefaultCluster shared, ITestOutputHelper 
     {
         await WriteAsync(NewId(1), 1, Marked("a"));
         var ahead = new Sequence(((Sequence)(await AllAsync(Queries.CurrentEventsByTag(Tag)))[0].Offset).Value + 1_000);
-        await Assert.ThrowsAsync<CairnException>(() => AllAsync(Queries.AllEvents(ahead)));
+        await Assert.ThrowsAsync<InvalidOffsetException>(() => AllAsync(Queries.AllEvents(ahead)));
         Assert.Throws<ArgumentException>(() => Queries.EventsByTag(""));
     }
 }

@@ -43,14 +43,22 @@ public sealed class ResumptionTests
     }
 
     private static Wire.ShardEvent EventAt(long position, long writeFirst) =>
-        new() { PersistenceId =
-            "id", Event = new() { Position = position, WriteFirst = writeFirst, Event = new() { SequenceNumber = position } } };
+        new()
+        {
+            PersistenceId =
+            "id",
+            Event = new() { Position = position, WriteFirst = writeFirst, Event = new() { SequenceNumber = position } }
+        };
 
     private static long[] Advance(
         FollowShardResumption stream, long followedTo, long? continuesAt, params (long Position, long WriteFirst)[] events)
     {
-        var message = new Wire.FollowShardResponse { FollowedTo =
-            followedTo, Events = { events.Select(item => EventAt(item.Position, item.WriteFirst)) } };
+        var message = new Wire.FollowShardResponse
+        {
+            FollowedTo =
+            followedTo,
+            Events = { events.Select(item => EventAt(item.Position, item.WriteFirst)) }
+        };
         if (continuesAt is { } position)
         {
             message.WriteGoesOnAt = position;

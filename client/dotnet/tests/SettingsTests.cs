@@ -18,6 +18,7 @@ public sealed class SettingsTests(DefaultCluster shared, ITestOutputHelper outpu
     [InlineData("cairn.client.tls.ca", "x")]
     [InlineData("cairn.client.tls.ca-file", "\"/no/such/file\"")]
     [InlineData("cairn.client.tls.ca-file", "\"/dev/zero\"")]
+    [InlineData("cairn.client.tls.ca-file", "\"-----BEGIN PRIVATE KEY-----\\nsecret\"")]
     [InlineData("cairn.client.tls.server-name", "\"name:7101\"")]
     [InlineData("cairn.client.token", "secret")]
     [InlineData("cairn.client.token", "[secret]")]
@@ -52,6 +53,20 @@ public sealed class SettingsTests(DefaultCluster shared, ITestOutputHelper outpu
     }
 
     [Fact]
+    public async Task Listed_journal_reports_a_bad_setting_when_the_system_starts()
+    {
+        using var plugins = new PluginTest("bad", output, """
+            akka.extensions = [
+              "Akka.Persistence.Cairn.CairnPersistence, Akka.Persistence.Cairn"
+              "Akka.Persistence.Persistence, Akka.Persistence"
+            ]
+            akka.persistence.journal.auto-start-journals = ["akka.persistence.journal.cairn"]
+            """);
+        Assert.True(plugins.Sys.HasExtension<Akka.Persistence.PersistenceExtension>());
+        await plugins.Journal.WatchAsync().WaitAsync(Eventually.Deadline);
+    }
+
+    [Fact]
     public void Nearest_section_wins_over_the_shared_one_and_the_variables()
     {
         var variables = new Dictionary<string, string>
@@ -67,8 +82,15 @@ public sealed class SettingsTests(DefaultCluster shared, ITestOutputHelper outpu
             new ClientSettings { Endpoints = "variable:1", CaFile = "variable.crt", ServerName = "variable", TokenFile = "variable.token" };
         Assert.Equal(fromVariables, Read("plugin.class = x"));
         Assert.Equal(
-            fromVariables with { Endpoints =
-                "a:1,b:2", Timeout = TimeSpan.FromSeconds(2), ServerName = null, TokenFile = null, Token = "own" },
+            fromVariables with
+            {
+                Endpoints =
+                "a:1,b:2",
+                Timeout = TimeSpan.FromSeconds(2),
+                ServerName = null,
+                TokenFile = null,
+                Token = "own"
+            },
             Read("""
                 cairn.client { endpoints = "shared:1", timeout = 2s, token-file = shared.token }
                 plugin.client { endpoints = ["a:1", "b:2"], token = own, tls.server-name = "" }

@@ -24,6 +24,7 @@ public sealed class ShardingTests(SecuredCluster secured) : IClassFixture<Secure
             await Task.WhenAll(ids[..20].Select(id => AskAsync<int>(application, id, Counter.Round)));
             await secured.Cluster.KillLeaderAsync();
             await Task.WhenAll(ids.Select(id => AskAsync<int>(application, id, Counter.Round)));
+            Assert.All(ids, id => Assert.Equal(1, _starts[id]));
         }
 
         _starts.Clear();
@@ -51,6 +52,7 @@ public sealed class ShardingTests(SecuredCluster secured) : IClassFixture<Secure
         var application = await Application.StartAsync(akka => akka
             // Makes sharding save and delete snapshots and events too.
             .AddHocon("akka.cluster.sharding { snapshot-after = 3, keep-nr-of-batches = 0 }", HoconAddMode.Prepend)
+            .AddHocon("akka.cluster.sharding { updating-state-timeout = 20s, waiting-for-state-timeout = 20s }", HoconAddMode.Prepend)
             .WithCairnPersistence(journal, snapshots)
             .WithRemoting("127.0.0.1", 0)
             .WithClustering()

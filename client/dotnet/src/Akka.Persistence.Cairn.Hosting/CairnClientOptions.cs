@@ -54,4 +54,7 @@ internal static class Hocon
     /// <summary>Appends a line unless the value is null. A JSON value is a HOCON value, so any text stays text.</summary>
     public static StringBuilder Setting(this StringBuilder hocon, string key, object? value) =>
         value is null ? hocon : hocon.Append(key).Append(" = ").AppendLine(JsonSerializer.Serialize(value));
+
+    /// <summary>The base options write this line if no serializer is chosen, which would override one that is chosen in HOCON.</summary>
+    public static StringBuilder WithoutNullSerializer(this StringBuilder hocon) => hocon.Replace("\nserializer = null", "\n");
 }

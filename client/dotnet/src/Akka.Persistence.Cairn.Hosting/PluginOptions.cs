@@ -37,6 +37,7 @@ public sealed class CairnJournalOptions(bool isDefaultPlugin, string identifier 
 
     /// <inheritdoc/>
     protected override StringBuilder Build(StringBuilder sb) => base.Build(Client.AppendTo(sb).Setting("permanent-delete", PermanentDelete))
+        .WithoutNullSerializer()
         .Setting($"{QueryPluginId}.class", CairnPersistence.DefaultConfiguration.GetString($"{CairnReadJournal.Identifier}.class"))
         .Setting($"{QueryPluginId}.write-plugin", PluginId)
         .Setting($"{QueryPluginId}.offset-type", OffsetType?.ToString().ToLowerInvariant())
@@ -62,5 +63,5 @@ public sealed class CairnSnapshotOptions(bool isDefaultPlugin, string identifier
     protected override Config InternalDefaultConfig => CairnPersistence.DefaultConfiguration.GetConfig(CairnPersistence.SnapshotStoreId);
 
     /// <inheritdoc/>
-    protected override StringBuilder Build(StringBuilder sb) => base.Build(Client.AppendTo(sb));
+    protected override StringBuilder Build(StringBuilder sb) => base.Build(Client.AppendTo(sb)).WithoutNullSerializer();
 }

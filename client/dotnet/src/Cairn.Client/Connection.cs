@@ -35,8 +35,13 @@ internal sealed class Connection : IDisposable
         // The host is only the name to expect in the certificate, because the callback connects.
         var uri = new UriBuilder(settings.UsesTls ? "https" : "http", settings.ServerName ?? endpoint.Host, endpoint.Port).Uri;
         _channel = GrpcChannel.ForAddress(
-            uri, new GrpcChannelOptions { HttpHandler =
-                handler, DisposeHttpClient = true, MaxReceiveMessageSize = Limits.MessageBytesMax });
+            uri, new GrpcChannelOptions
+            {
+                HttpHandler =
+                handler,
+                DisposeHttpClient = true,
+                MaxReceiveMessageSize = Limits.MessageBytesMax
+            });
         Journal = new(_channel);
         Snapshots = new(_channel);
         Streams = new(_channel);

@@ -102,7 +102,7 @@ internal sealed class Credentials
         try
         {
             using var file = new FileStream(path, FileMode.Open, FileAccess.Read, FileShare.ReadWrite | FileShare.Delete);
-            var bytes = new byte[file.Length <= FileBytesMax ? file.Length : throw new IOException("It is larger than 1 MiB.")];
+            var bytes = new byte[file.Length <= FileBytesMax ? file.Length : throw new NotSupportedException()];
             file.ReadExactly(bytes);
             using var reader = new StreamReader(new MemoryStream(bytes));
             // Concatenated files can have a byte order mark between them.
@@ -110,7 +110,13 @@ internal sealed class Credentials
         }
         catch (Exception error) when (error is IOException or UnauthorizedAccessException or NotSupportedException or ArgumentException)
         {
-            throw new InvalidSettingException(key, $"cannot read {path}: {error.Message}");
+            // Neither the path nor the error's message, because the secret itself may have been given in place of its file.
+            throw new InvalidSettingException(key, error switch
+            {
+                FileNotFoundException or DirectoryNotFoundException or PathTooLongException => "there is no such file; give its path",
+                UnauthorizedAccessException => "it is a directory, or this user may not read it",
+                _ => $"it must be the path of a regular file of at most 1 MiB ({error.GetType().Name})",
+            });
         }
     }
 }

@@ -1,3 +1,4 @@
+using System.Collections.Immutable;
 using Cairn.Client;
 
 namespace Akka.Persistence.Cairn.Journal;
@@ -21,7 +22,8 @@ internal sealed class Appender(CairnClient client)
 
     public void Recovered(string persistenceId, long highest) => _recovered.Set(persistenceId, highest);
 
-    public async Task AppendAsync(Batch batch, CancellationToken cancellation)
+    /// <summary>Returns the batch's rejections.</summary>
+    public async Task<IImmutableList<Exception?>?> AppendAsync(Batch batch, CancellationToken cancellation)
     {
         var writer = (batch.PersistenceId, batch.WriterId);
         var (remembered, recovered) = (_beforeRejection.Get(writer), _recovered.Get(batch.PersistenceId));
@@ -35,12 +37,21 @@ internal sealed class Appender(CairnClient client)
             request.After = after;
             try
             {
-                await client.WriteAsync(request, cancellation).ConfigureAwait(false);
+                try
+                {
+                    await client.WriteAsync(request, cancellation).ConfigureAwait(false);
+                }
+                catch (CairnException error) when (FollowsOwnEvent(request, error.Failure))
+                {
+                    await client.WriteAsync(new(request) { After = error.Failure.Highest }, cancellation).ConfigureAwait(false);
+                }
             }
-            catch (CairnException error) when (FollowsOwnEvent(request, error.Failure))
+            catch (Exception error) when (request != batch.Requests[0])
             {
-                await client.WriteAsync(new Wire.WriteRequest(request) { After = error.Failure.Highest }, cancellation).ConfigureAwait(
-                    false);
+                // Akka.NET gives one error to every event of the batch, so it must not say that they had no effect.
+                throw new UnknownOutcomeException(
+                    $"Cairn stored the events of [{batch.PersistenceId}] up to {after}, and then: {error.Message}",
+                    (error as CairnException)?.Failure ?? new Wire.Failure { Reason = Wire.Reason.Unknown });
             }
             // Not the response's highest number: after a retry, that may include another writer's events.
             after = request.AtomicWrites[^1].Events[^1].SequenceNumber;
@@ -53,6 +64,7 @@ internal sealed class Appender(CairnClient client)
         {
             _beforeRejection.Set(writer, after);
         }
+        return batch.Rejections;
     }
 
     /// <summary>A writer has seen the latest event if it wrote that event. This covers the gaps that the maps have forgotten.</summary>

@@ -42,37 +42,27 @@ public sealed class CairnJournal : AsyncWriteJournal
     }
 
     /// <inheritdoc/>
-    public override async Task<long> ReadHighestSequenceNrAsync(
-        string persistenceId, long fromSequenceNr, CancellationToken cancellationToken)
-    {
-        using var turn = await _order.EnterAsync(persistenceId).ConfigureAwait(false);
-        var highest = (await _client.HighestAsync(persistenceId, cancellationToken).ConfigureAwait(false)).Highest;
-        _appender.Recovered(persistenceId, highest);
-        return highest;
-    }
+    public override Task<long> ReadHighestSequenceNrAsync(string persistenceId, long fromSequenceNr, CancellationToken cancellationToken) =>
+        _order.RunAsync(persistenceId, async () =>
+        {
+            var highest = (await _client.HighestAsync(persistenceId, cancellationToken).ConfigureAwait(false)).Highest;
+            _appender.Recovered(persistenceId, highest);
+            return highest;
+        });
 
     /// <inheritdoc/>
-    protected override async Task<IImmutableList<Exception?>?> WriteMessagesAsync(
-        IEnumerable<AtomicWrite> messages, CancellationToken cancellationToken)
-    {
-        if (Batch.Serialize(messages, _payloads) is not { } batch)
-        {
-            return null;
-        }
-        using var turn = await _order.EnterAsync(batch.PersistenceId).ConfigureAwait(false);
-        await _appender.AppendAsync(batch, cancellationToken).ConfigureAwait(false);
-        return batch.Rejections;
-    }
+    protected override Task<IImmutableList<Exception?>?> WriteMessagesAsync(
+        IEnumerable<AtomicWrite> messages, CancellationToken cancellationToken) =>
+        Batch.Serialize(messages, _payloads) is { } batch
+            ? _order.RunAsync(batch.PersistenceId, () => _appender.AppendAsync(batch, cancellationToken))
+            : Task.FromResult<IImmutableList<Exception?>?>(null);
 
     /// <inheritdoc/>
     protected override async Task DeleteMessagesToAsync(string persistenceId, long toSequenceNr, CancellationToken cancellationToken)
     {
-        long to;
         // The bound is fixed before any later write, so that neither the deletion nor its retry takes later events.
-        using (await _order.EnterAsync(persistenceId).ConfigureAwait(false))
-        {
-            to = Math.Min(toSequenceNr, (await _client.HighestAsync(persistenceId, cancellationToken).ConfigureAwait(false)).Highest);
-        }
+        var head = await _order.RunAsync(persistenceId, () => _client.HighestAsync(persistenceId, cancellationToken)).ConfigureAwait(false);
+        var to = Math.Min(toSequenceNr, head.Highest);
         if (to > 0)
         {
             await _client.DeleteToAsync(persistenceId, to, _permanentDelete, cancellationToken).ConfigureAwait(false);

@@ -88,7 +88,7 @@ internal sealed class Deliveries(QuerySettings settings)
             ? await PositionBeforeLastAsync(fromEnd.Count, tag, cancellation).ConfigureAwait(false)
             : lineage.PositionOf(offset, settings.ForeignOffsetsResumeAt);
         var request = new Wire.FollowShardRequest { After = after, Tag = tag, Current = current };
-        await foreach (var message in _client.FollowShardAsync(request, cancellation).ConfigureAwait(false))
+        await foreach (var message in WithOffsetErrorsAsync(_client.FollowShardAsync(request, cancellation)).ConfigureAwait(false))
         {
             yield return message.Events.Select(item => new Delivery(item.PersistenceId, item.Event, lineage));
         }
@@ -140,27 +140,38 @@ internal sealed class Deliveries(QuerySettings settings)
                 $"[{offset}] is not an offset of this query. With offset-type = opaque, use a CairnOffset that it emitted, or NoOffset"),
         };
         var request = new Wire.SubscribeRequest { Offset = previous.Bytes, Tag = tag, Current = current };
-        var messages = _client.SubscribeAsync(request, cancellation).GetAsyncEnumerator(cancellation);
-        await using (messages.ConfigureAwait(false))
+        await foreach (var message in WithOffsetErrorsAsync(_client.SubscribeAsync(request, cancellation)).ConfigureAwait(false))
         {
-            while (await NextAsync(messages).ConfigureAwait(false))
-            {
-                yield return messages.Current.Events
-                    .Select(item => new Delivery(item.PersistenceId, item.Event, previous, previous = new CairnOffset(item.Offset)))
-                    .ToList();
-            }
+            yield return message.Events
+                .Select(item => new Delivery(item.PersistenceId, item.Event, previous, previous = new CairnOffset(item.Offset)))
+                .ToList();
         }
     }
 
-    private static async ValueTask<bool> NextAsync(IAsyncEnumerator<Wire.SubscribeResponse> messages)
+    /// <summary>An application may retry a <see cref="CairnException"/>. An offset that is ahead would then skip events.</summary>
+    private static async IAsyncEnumerable<T> WithOffsetErrorsAsync<T>(IAsyncEnumerable<T> stream)
     {
-        try
+        var messages = stream.GetAsyncEnumerator();
+        await using (messages.ConfigureAwait(false))
         {
-            return await messages.MoveNextAsync().ConfigureAwait(false);
+            while (await NextAsync().ConfigureAwait(false))
+            {
+                yield return messages.Current;
+            }
         }
-        catch (CairnException error) when (error.Failure.Reason == Wire.Reason.Invalid)
+
+        async ValueTask<bool> NextAsync()
         {
-            throw new InvalidOffsetException(error.Message, error.Failure.Rewind is { } rewind ? new CairnOffset(rewind.Offset) : null);
+            try
+            {
+                return await messages.MoveNextAsync().ConfigureAwait(false);
+            }
+            catch (CairnException error) when (error.Failure.Reason == Wire.Reason.Invalid)
+            {
+                throw error.Failure.Rewind is { } rewind
+                    ? new InvalidOffsetException(error.Failure.Message, new CairnOffset(rewind.Offset))
+                    : new InvalidOffsetException($"{error.Failure.Message}. Check the endpoints, or rebuild the projection from NoOffset");
+            }
         }
     }
 }

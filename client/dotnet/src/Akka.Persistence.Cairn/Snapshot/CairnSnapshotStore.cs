@@ -31,22 +31,22 @@ public sealed class CairnSnapshotStore : SnapshotStore
     }
 
     /// <inheritdoc/>
-    protected override async Task<SelectedSnapshot?> LoadAsync(
-        string persistenceId, SnapshotSelectionCriteria criteria, CancellationToken cancellationToken)
-    {
-        using var turn = await _order.EnterAsync(persistenceId).ConfigureAwait(false);
-        var selection = SnapshotTimes.ToWire(criteria);
-        while (selection.SequenceNumberMin <= selection.SequenceNumberMax
-            && await _client.LoadSnapshotAsync(persistenceId, selection, cancellationToken).ConfigureAwait(false) is { } found)
+    protected override Task<SelectedSnapshot?> LoadAsync(
+        string persistenceId, SnapshotSelectionCriteria criteria, CancellationToken cancellationToken) =>
+        _order.RunAsync(persistenceId, async () =>
         {
-            if (SnapshotTimes.Match(criteria, found.Info))
+            var selection = SnapshotTimes.ToWire(criteria);
+            while (selection.SequenceNumberMin <= selection.SequenceNumberMax
+                && await _client.LoadSnapshotAsync(persistenceId, selection, cancellationToken).ConfigureAwait(false) is { } found)
             {
-                return Deserialize(found);
+                if (SnapshotTimes.Match(criteria, found.Info))
+                {
+                    return Deserialize(found);
+                }
+                selection = new Wire.SnapshotCriteria(selection) { SequenceNumberMax = found.Info.SequenceNumber - 1 };
             }
-            selection = new Wire.SnapshotCriteria(selection) { SequenceNumberMax = found.Info.SequenceNumber - 1 };
-        }
-        return null;
-    }
+            return null;
+        });
 
     /// <inheritdoc/>
     protected override async Task SaveAsync(SnapshotMetadata metadata, object snapshot, CancellationToken cancellationToken)
@@ -63,8 +63,8 @@ public sealed class CairnSnapshotStore : SnapshotStore
             SerializerId = serializerId,
             Manifest = manifest,
         };
-        using var turn = await _order.EnterAsync(metadata.PersistenceId).ConfigureAwait(false);
-        await _client.SaveSnapshotAsync(header, data, cancellationToken).ConfigureAwait(false);
+        await _order.RunAsync(metadata.PersistenceId, () => _client.SaveSnapshotAsync(header, data, cancellationToken))
+            .ConfigureAwait(false);
     }
 
     /// <inheritdoc/>
@@ -81,16 +81,14 @@ public sealed class CairnSnapshotStore : SnapshotStore
     }
 
     /// <inheritdoc/>
-    protected override async Task DeleteAsync(string persistenceId, SnapshotSelectionCriteria criteria, CancellationToken cancellationToken)
+    protected override Task DeleteAsync(string persistenceId, SnapshotSelectionCriteria criteria, CancellationToken cancellationToken)
     {
-        using var turn = await _order.EnterAsync(persistenceId).ConfigureAwait(false);
         var selection = SnapshotTimes.ToWire(criteria);
+        Func<Wire.SnapshotInfo, bool>? filter = SnapshotTimes.AreBounded(criteria) ? info => SnapshotTimes.Match(criteria, info) : null;
         // An upper bound such as `LastSequenceNr - 100` can be negative, and must match nothing.
-        if (selection.SequenceNumberMin <= selection.SequenceNumberMax)
-        {
-            Func<Wire.SnapshotInfo, bool>? filter = SnapshotTimes.AreBounded(criteria) ? info => SnapshotTimes.Match(criteria, info) : null;
-            await _client.DeleteSnapshotsAsync(persistenceId, selection, filter, cancellationToken).ConfigureAwait(false);
-        }
+        return selection.SequenceNumberMin > selection.SequenceNumberMax
+            ? Task.CompletedTask
+            : _order.RunAsync(persistenceId, () => _client.DeleteSnapshotsAsync(persistenceId, selection, filter, cancellationToken));
     }
 
     private SelectedSnapshot Deserialize(StoredSnapshot stored)
