@@ -96,6 +96,9 @@ pub enum StartError {
     /// The thread that reads certificate, access control and secret files cannot be spawned.
     #[error("cannot start the thread that reads configuration files: {0}")]
     ReloadThread(io::Error),
+    /// The threads for client connections cannot be spawned.
+    #[error("cannot start the threads for clients: {0}; lower limits.client_threads")]
+    ClientThreads(io::Error),
     /// The engine cannot be opened.
     #[error("cannot open the state store: {0}")]
     Engine(#[from] EngineError),

@@ -45,6 +45,7 @@ use crate::membership::discovery::{self, Waiting};
 use crate::network::Network;
 use crate::ports::Ports;
 use crate::ports::http::Probes;
+use crate::runtime::client_threads::ClientThreads;
 use crate::runtime::clock::ClusterClock;
 use crate::runtime::resources::{Resources, StartupGuard};
 use crate::service::server;
@@ -485,13 +486,16 @@ async fn start(
     if discovers {
         resources.spawn(Box::pin(Joining { core: Arc::clone(&core), components: components.clone(), dir, connector }.run()));
     }
-    server::spawn(client, Arc::clone(&core), readiness, &resources);
+    let client_threads = core.settings.limits.client_threads.unwrap_or(0);
+    let threads = ClientThreads::start(client_threads).map_err(StartError::ClientThreads)?;
+    server::spawn(client, Arc::clone(&core), readiness, threads, &resources);
     groups.set_serves(true);
     tracing::info!(
         node = %identity.node_id,
         client = addresses.client,
         peer = addresses.peer,
         shards = core.shards.len(),
+        client_threads,
         store_memory_bytes = core.settings.store_memory().budget_bytes,
         "started"
     );

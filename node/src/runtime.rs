@@ -1,5 +1,6 @@
-//! What every task of a node relies on: the time, supervision until shutdown, and configuration files that are reloaded.
+//! What every task of a node relies on: the time, threads, supervision until shutdown, and configuration files that are reloaded.
 
+pub(crate) mod client_threads;
 pub(crate) mod clock;
 pub(crate) mod reload;
 pub(crate) mod resources;

@@ -181,6 +181,9 @@ pub struct LimitSettings {
     /// How long a client may leave a stream unread before it is closed, in milliseconds. After 10 s it can be evicted earlier,
     /// when another request hits the limit for streams of its kind. Default: 300000.
     pub stalled_reader_ms: u64,
+    /// Threads that serve client connections, at most 64. With 0, the runtime that runs Raft serves them. Default: none, which
+    /// means 0. `cairn node` derives a count from the machine's cores.
+    pub client_threads: Option<usize>,
 }
 
 /// Raft timing and log retention. Intervals and timeouts are at most one hour.
@@ -232,7 +235,7 @@ pub struct StorageSettings {
     /// Compress small rows, such as single events, in state stores created from now on. Uses less disk and more CPU. Default:
     /// false.
     pub compressed: bool,
-    /// Journal heads (per-journal metadata) cached per shard. Each takes 300 bytes, or 2 KiB after many writers and snapshots.
+    /// Journal heads (per-journal metadata) cached per shard. Each takes 340 bytes, or 2 KiB after many writers and snapshots.
     /// Default: what fits in a share of `memory.store_bytes`, or else 65536.
     pub heads_cached_max: Option<usize>,
     /// Permanently deleting this many events at one time, over all shards, triggers a major compaction even if they are as little
@@ -366,6 +369,7 @@ impl Default for LimitSettings {
             keepalive_interval_ms: 10_000,
             keepalive_timeout_ms: 10_000,
             stalled_reader_ms: 300_000,
+            client_threads: None,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Makes large request messages take turns at being decoded.
 //!
-//! A node has one thread, and decoding a write with tens of thousands of tags takes milliseconds. The runtime runs dozens of
+//! Clients may share the thread that runs Raft, and decoding a write with tens of thousands of tags takes milliseconds. The runtime runs dozens of
 //! ready tasks between two looks at its sockets and timers. So a burst of such writes would delay heartbeats until the leader's
 //! lease expires, before admission control has seen any of them.
 //!

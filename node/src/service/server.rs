@@ -31,6 +31,7 @@ use crate::core::Core;
 use crate::error::rpc_error;
 use crate::limits::memory::{BudgetLayer, MeteredConnection};
 use crate::network::{Acceptor, keep_serving};
+use crate::runtime::client_threads::ClientThreads;
 use crate::runtime::resources::Resources;
 use crate::settings::LimitSettings;
 use crate::telemetry::grpc_health;
@@ -56,7 +57,13 @@ fn streams_per_connection_max(limits: &LimitSettings) -> u32 {
 }
 
 /// Serves the client port until the node's streams have ended.
-pub(crate) fn spawn(mut port: Acceptor, core: Arc<Core>, readiness: watch::Receiver<Vec<NotReady>>, resources: &Resources) {
+pub(crate) fn spawn(
+    mut port: Acceptor,
+    core: Arc<Core>,
+    readiness: watch::Receiver<Vec<NotReady>>,
+    threads: ClientThreads,
+    resources: &Resources,
+) {
     let (reporter, health) = tonic_health::server::health_reporter();
     let (stopping, budget) = (core.stopping.clone(), Arc::clone(&core.limits.memory));
     resources.track(grpc_health::report(reporter, readiness, core.stopping.clone()));
@@ -108,7 +115,7 @@ pub(crate) fn spawn(mut port: Acceptor, core: Arc<Core>, readiness: watch::Recei
         .add_service(ClusterServer::new(cluster).max_decoding_message_size(MESSAGE_BYTES_MAX));
     let connections = port.into_stream().map_ok(move |connection| MeteredConnection::new(connection, &budget));
     let serving = router.serve_with_incoming_shutdown(connections, stopping.clone().cancelled_owned());
-    resources.track(keep_serving("client", serving, stopping, resources.failed.clone()));
+    resources.track(threads.run(keep_serving("client", serving, stopping, resources.failed.clone()), resources.stop.clone()));
 }
 
 fn reflection() -> tonic_reflection::server::Builder<'static> {

@@ -251,6 +251,7 @@ impl Settings {
             problems.require(value >= 1, key, "must be at least 1");
             problems.require(value <= Semaphore::MAX_PERMITS, key, format_args!("must be at most {}", Semaphore::MAX_PERMITS));
         }
+        problems.require(limits.client_threads <= Some(64), "limits.client_threads", "must be at most 64");
         problems.at_least("raft.log_entries_max", self.raft.log_entries_max as u64, 100_000);
         problems.at_least("storage.mass_deletion_events_min", self.storage.mass_deletion_events_min, 1);
         problems.at_least("storage.scrub_interval_ms", self.storage.scrub_interval_ms, 1);

@@ -6,6 +6,7 @@ mod addresses;
 mod backup;
 mod bad_input;
 mod candidates;
+mod client_threads;
 mod clocks;
 mod console;
 mod costly_writes;

@@ -49,7 +49,7 @@ fn start(arguments: &mut Arguments) -> anyhow::Result<()> {
         context::apply(&mut arguments.options, needs_flag)?;
     }
     // A single thread measured fastest for a node, whose work is many small steps on shared state. The WAL and the state store
-    // have their own threads.
+    // have their own threads, and so do client connections if there are spare cores.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("start the runtime")?;
     let result = runtime.block_on(async {
         let running = Box::pin(run(arguments));

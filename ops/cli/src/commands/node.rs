@@ -32,7 +32,11 @@ pub struct NodeArguments {
 pub async fn run(arguments: &NodeArguments) -> anyhow::Result<()> {
     let loaded = arguments.settings.load()?;
     let network = dual_stack(&loaded);
-    let Loaded { settings, warnings, .. } = loaded;
+    let Loaded { mut settings, warnings, .. } = loaded;
+    settings
+        .limits
+        .client_threads
+        .get_or_insert_with(|| client_threads(std::thread::available_parallelism().map_or(1, Into::into)));
     let _flush_guard = logging::to_standard_error_non_blocking(&settings.telemetry)?;
     for warning in warnings {
         tracing::warn!("{warning}");
@@ -43,6 +47,12 @@ pub async fn run(arguments: &NodeArguments) -> anyhow::Result<()> {
     let ended = serve(settings, network, arguments.stop_with_parent).await;
     signals::exit_soon(ended.as_ref().map_or_else(error::exit_of, |()| Exit::Success));
     ended
+}
+
+/// Raft, the WAL and the state store keep three cores busy, so clients get threads only from the fourth. Beyond four threads, Raft's
+/// one is the limit.
+fn client_threads(cores: usize) -> usize {
+    (cores / 2).saturating_sub(1).min(4)
 }
 
 async fn serve(settings: Settings, network: Option<DualStackNetwork>, stop_with_parent: bool) -> anyhow::Result<()> {
