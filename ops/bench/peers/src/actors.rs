@@ -3,26 +3,28 @@
 //! A point first writes to every journal, so that it measures existing journals on a store that is already flushing and
 //! compacting. Afterwards it checks the stored events against the acknowledged ones.
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use cairn_bench::{Meter, finish, journal_name};
+use cairn_bench::{Meter, finish};
 use futures::TryStreamExt;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::contender::{System, Tail};
 use crate::cost::{measured, measured_once};
+use crate::machine::evict_from_page_cache;
 use crate::plan::{Actors, Plan, Point};
 use crate::report::Sample;
+use crate::shape::{Shape, hash_of};
 use crate::work::{FILL_BYTES, RetryingWriter, read_all, time_reading};
 
-/// The slowest accepted rate prepares a point in this time.
+/// The slowest accepted rate prepares a point, or [`PREPARATION_EVENTS`] of a larger one, in this time.
 const PREPARATION_MAX: Duration = Duration::from_secs(120);
+const PREPARATION_EVENTS: usize = 1_000_000;
 /// A system that falls this far behind that rate is reported as not measured, without waiting for the rest.
 const PREPARATION_LAG_MAX: Duration = Duration::from_secs(10);
 /// Writes in flight while preparing. More than in the measurement, to save time.
@@ -37,6 +39,8 @@ const WINDOW_SECONDS_MAX: f64 = 10.0;
 const HIGHEST_CHECKS_MAX: usize = 100_000;
 /// How many journals are also replayed.
 const REPLAY_CHECKS_MAX: usize = 1_000;
+/// At scale, one in this many actors is recovered.
+const JOURNALS_PER_RECOVERY: usize = 100;
 /// A system that needs longer to recover all actors is reported as not measured.
 const RECOVERY_DEADLINE: Duration = Duration::from_secs(60);
 
@@ -64,7 +68,8 @@ pub(crate) async fn append(system: &Arc<dyn System>, plan: &Plan, actors: Actors
     let (warm_up, window) = (plan.warm_up.max(least / 4), plan.duration.max(least));
     // The measurement adds up to about 50,000 events a second.
     let expected = actors.journals * actors.events + (warm_up + window).as_millis() as usize * 50;
-    let journals = Journals::prepare(system, actors, expected).await?;
+    // A real event takes about twice the log of a bare one.
+    let journals = Journals::prepare(system, actors, if actors.shape == Shape::Real { 2 * expected } else { expected }).await?;
     let meter = Meter::start(warm_up, window);
     let is_over = meter.clone();
     let load = journals.append_randomly(0, &meter, move || is_over.is_over());
@@ -81,29 +86,42 @@ pub(crate) async fn recover(system: &Arc<dyn System>, actors: Actors) -> Result<
     Journals::prepare(system, actors, actors.journals * actors.events).await?;
     system.run_maintenance().await.context("tidy")?;
     system.restart_all().await.context("restart the servers")?;
+    recover_each(system, actors, (0..actors.journals).collect()).await
+}
+
+/// Restarts all servers, and recovers a random sample of the actors from disk. Then repeats both, which finds the same pages in the
+/// operating system's cache even if the whole data set would not fit.
+pub(crate) async fn recover_sample(system: &Arc<dyn System>, actors: Actors) -> Result<Sample> {
+    Journals::prepare(system, actors, actors.journals * actors.events).await?;
+    system.run_maintenance().await.context("tidy")?;
+    let mut ordinals: Vec<_> = (0..actors.journals).collect();
+    ordinals.sort_by_cached_key(|ordinal| hash_of(ordinal));
+    let sample: Arc<[usize]> = ordinals[..actors.journals.div_ceil(JOURNALS_PER_RECOVERY)].into();
+
+    system.restart_all().await.context("restart the servers")?;
+    system.data_dirs().iter().try_for_each(|dir| evict_from_page_cache(dir))?;
+    let cold = recover_each(system, actors, sample.clone()).await?;
+    system.restart_all().await.context("restart the servers")?;
+    Ok(Sample { cold_reads: cold.reads, ..recover_each(system, actors, sample).await? })
+}
+
+async fn recover_each(system: &Arc<dyn System>, actors: Actors, ordinals: Arc<[usize]>) -> Result<Sample> {
     let (meter, next) = (Meter::start(Duration::ZERO, RECOVERY_DEADLINE), Arc::new(AtomicUsize::new(0)));
     let recoveries = async {
         let mut tasks = JoinSet::new();
         for _ in 0..READERS {
-            let (system, meter, next) = (system.clone(), meter.clone(), next.clone());
+            let (system, meter, next, ordinals) = (system.clone(), meter.clone(), next.clone(), ordinals.clone());
             tasks.spawn(async move {
-                loop {
-                    let ordinal = next.fetch_add(1, Ordering::Relaxed);
-                    if ordinal >= actors.journals {
-                        return Ok(());
-                    }
-                    let journal = name(ordinal);
+                while let Some(ordinal) = ordinals.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    let journal = actors.shape.journal(*ordinal);
                     time_reading(system.recover(&journal), &journal, actors.events, &meter).await?;
                 }
+                Ok(())
             });
         }
         tokio::time::timeout_at(meter.end(), finish(tasks)).await.map_err(|_| TooSlow::Recovery)?
     };
     measured_once(system, &meter, recoveries).await
-}
-
-fn name(ordinal: usize) -> String {
-    journal_name("actor", ordinal)
 }
 
 /// The acknowledged end of every journal. A writer per journal would make the client's memory a large part of the measurement.
@@ -113,6 +131,7 @@ struct Journals {
     /// Each journal's [`Tail`]. A journal belongs to one task at a time.
     tails: Arc<[[AtomicU64; 2]]>,
     payload: Bytes,
+    shape: Shape,
 }
 
 impl Journals {
@@ -120,10 +139,11 @@ impl Journals {
     async fn prepare(system: &Arc<dyn System>, actors: Actors, expected_events: usize) -> Result<Self> {
         system.reserve(expected_events).await.context("reserve space")?;
         let tails = std::iter::repeat_with(Default::default).take(actors.journals).collect();
-        let journals = Self { system: system.clone(), tails, payload: cairn_bench::payload(FILL_BYTES) };
+        let journals = Self { system: system.clone(), tails, payload: cairn_bench::payload(FILL_BYTES), shape: actors.shape };
         let (start, started) = (Instant::now(), Arc::new(AtomicUsize::new(0)));
         let may_begin = move || {
-            let progress = started.load(Ordering::Relaxed) as f64 / (actors.journals * actors.events) as f64;
+            let progress =
+                started.load(Ordering::Relaxed) as f64 / (actors.journals * actors.events).min(PREPARATION_EVENTS) as f64;
             let is_on_time = start.elapsed() < PREPARATION_MAX.mul_f64(progress) + PREPARATION_LAG_MAX;
             started.fetch_add(is_on_time.into(), Ordering::Relaxed);
             is_on_time
@@ -152,15 +172,15 @@ impl Journals {
     {
         let mut writers = Vec::new();
         for share in shares {
-            writers.push((RetryingWriter::roaming(&self.system).await?, share));
+            writers.push((RetryingWriter::roaming(&self.system, self.shape).await?, share));
         }
         let mut tasks = JoinSet::new();
         for (mut writer, share) in writers {
             let (journals, meter) = (self.clone(), meter.cloned());
             tasks.spawn(async move {
                 for ordinal in share {
-                    let started = Instant::now();
-                    let tail = writer.store_in(name(ordinal), journals.tail(ordinal), &journals.payload, meter.as_ref()).await?;
+                    let (started, journal) = (Instant::now(), journals.shape.journal(ordinal));
+                    let tail = writer.store_in(journal, journals.tail(ordinal), &journals.payload, meter.as_ref()).await?;
                     journals.tails[ordinal][0].store(tail.highest, Ordering::Relaxed);
                     journals.tails[ordinal][1].store(tail.position, Ordering::Relaxed);
                     if let Some(meter) = &meter {
@@ -179,9 +199,9 @@ impl Journals {
         let writers = Point::background().writers.min(journals);
         let share = |task: usize| {
             let (is_over, owned) = (is_over.clone(), (journals - task).div_ceil(writers));
-            (0_u64..).take_while(move |_| !is_over()).map(move |iteration| {
-                task + writers * (BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, task, iteration)) as usize % owned)
-            })
+            (0_u64..)
+                .take_while(move |_| !is_over())
+                .map(move |iteration| task + writers * (hash_of((seed, task, iteration)) as usize % owned))
         };
         self.write((0..writers).map(share), Some(meter)).await
     }
@@ -204,7 +224,7 @@ impl Journals {
     async fn verify(&self) -> Result<()> {
         let spread = |checks_max: usize| {
             let ordinals = (0..self.tails.len()).step_by(self.tails.len().div_ceil(checks_max).max(1));
-            futures::stream::iter(ordinals.map(|ordinal| anyhow::Ok((name(ordinal), self.tail(ordinal).highest))))
+            futures::stream::iter(ordinals.map(|ordinal| anyhow::Ok((self.shape.journal(ordinal), self.tail(ordinal).highest))))
         };
         let highest = spread(HIGHEST_CHECKS_MAX).try_for_each_concurrent(READERS, |(journal, acknowledged)| async move {
             let found = self.system.highest(&journal).await.with_context(|| format!("highest number of {journal}"))?;

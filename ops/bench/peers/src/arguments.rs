@@ -32,7 +32,8 @@ pub struct Arguments {
     /// Points (workloads) to run [default: all except the long ones].
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME,..")]
     points: Vec<Point>,
-    /// Journals of the `actors-100k` and `scattered` points. `actors-1m` has ten times as many, and `actors-recovery` a tenth.
+    /// Journals of the `actors-100k`, `actors-real` and `scattered` points. `actors-1m` and `recovery-at-scale` have ten times as
+    /// many, and `actors-recovery` a tenth.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     journals: u32,
     /// Duration of the `scattered` point, in seconds.

@@ -31,6 +31,11 @@ impl Measure {
     pub const EVENTS: Self = higher("events/s", |sample| flow(sample).map(|flow| flow.events_per_second));
     /// Events read per second.
     pub const READS: Self = higher("events read/s", |sample| sample.reads.as_ref().map(|flow| flow.events_per_second));
+    /// Events read per second with a cold page cache.
+    pub const COLD_READS: Self = higher("events/s, cold", |sample| Some(sample.cold_reads.as_ref()?.events_per_second));
+    /// The 99th percentile latency of those reads.
+    pub const COLD_P99: Self =
+        lower("p99 ms, cold", |sample| Some(sample.cold_reads.as_ref()?.latency.p99_micros as f64 / 1_000.0));
     /// The median latency.
     pub const P50: Self = lower("p50 ms", |sample| flow(sample).map(|flow| flow.latency.p50_micros as f64 / 1_000.0));
     /// The 99th percentile latency.
@@ -53,6 +58,10 @@ impl Measure {
     /// Server CPU time per event.
     pub const SERVERS_MICROS: Self =
         lower("server CPU µs per event", |sample| Some(Self::SERVERS_PROCESSOR.of(sample)? * 1_000.0));
+    /// CPU time of the leader's runtime thread per event.
+    pub const RUNTIME_MICROS: Self = lower("leader's runtime thread, µs per event", |sample| {
+        Some(per_thousand(sample, sample.runtime_thread_seconds?)? * 1_000.0)
+    });
     /// Client CPU time per 1,000 events.
     pub const CLIENT_PROCESSOR: Self =
         lower("client CPU s/1000", |sample| per_thousand(sample, sample.usage?.client_processor_seconds));

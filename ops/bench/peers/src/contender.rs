@@ -47,7 +47,7 @@ pub trait Contender: Send + Sync {
 
     /// The reason why this system skips `point`, or `None` if it runs it.
     fn skip_reason(&self, point: Point) -> Option<&'static str> {
-        point.is_cairn_only().then_some(NOT_MEASURED)
+        (point.is_cairn_only() || point.is_for_closest_peer()).then_some(NOT_MEASURED)
     }
 
     /// Starts a cluster in an empty directory and waits until it serves.
@@ -63,6 +63,11 @@ pub trait System: Send + Sync {
     /// The initial server processes. Empty if the servers run in this process.
     fn servers(&self) -> &[Server] {
         &[]
+    }
+
+    /// Whether a server handles every request on its main thread, whose CPU time then limits the rate on any number of cores.
+    fn has_runtime_thread(&self) -> bool {
+        false
     }
 
     /// Each node's data directory.
@@ -81,6 +86,11 @@ pub trait System: Send + Sync {
     /// Creates a writer that claims nothing, and moves between journals with [`Writer::switch_to`].
     async fn roaming_writer(&self, attempt_timeout: Duration) -> Result<Box<dyn Writer>> {
         self.writer("unused", attempt_timeout).await
+    }
+
+    /// Like [`System::roaming_writer`], for single events with a manifest and a tag. The cluster gets no other writes.
+    async fn real_event_writer(&self, _attempt_timeout: Duration) -> Result<Box<dyn Writer>> {
+        bail!(NOT_MEASURED)
     }
 
     /// Preallocates what a long-running cluster would already have for writing about this many small events.

@@ -9,7 +9,7 @@ use cairn_bench::Meter;
 use tokio::time::Instant;
 
 use crate::contender::System;
-use crate::machine::{ProcessorTime, disk_bytes, memory_bytes, written_bytes};
+use crate::machine::{ProcessorTime, disk_bytes, main_thread_seconds, memory_bytes, written_bytes};
 use crate::process::ids;
 use crate::report::{Flow, Sample, Usage};
 
@@ -29,11 +29,15 @@ pub(crate) async fn measured(
     let servers = ids(system.servers());
     let gauges = async {
         tokio::time::sleep_until(meter.begin()).await;
+        let with_runtime = if system.has_runtime_thread() { &servers[..] } else { &[] };
+        let threads_before = main_thread_seconds(with_runtime)?;
         let (before, started) = (read_off_thread(&servers).await?, Instant::now());
         tokio::time::sleep_until(meter.end()).await;
-        Ok((before, read_off_thread(&servers).await?, started.elapsed()))
+        let threads = main_thread_seconds(with_runtime)?.into_iter().zip(threads_before).map(|(after, before)| after - before);
+        Ok((before, read_off_thread(&servers).await?, started.elapsed(), threads.reduce(f64::max)))
     };
-    let ((), ((before, written_before), (after, written_after), between)) = tokio::try_join!(load, gauges)?;
+    let ((), ((before, written_before), (after, written_after), between, runtime_thread_seconds)) =
+        tokio::try_join!(load, gauges)?;
     let memory = if servers.is_empty() { None } else { Some(memory_bytes(&servers)?) };
     let (usage, others) = (usage(before, after, memory), others_processors(before, after, between));
     let seconds = (meter.end() - meter.begin()).as_secs_f64();
@@ -42,7 +46,15 @@ pub(crate) async fn measured(
     let written = written_after.zip(written_before).map(|(after, before)| after.saturating_sub(before) as f64);
     let events = writes.as_ref().map(|flow| flow.events as f64).filter(|events| *events > 0.0);
     let disk_bytes_per_event = written.zip(events).map(|(written, events)| written / events);
-    Ok(Sample { writes, reads, usage: Some(usage), others_processors: Some(others), disk_bytes_per_event, ..Sample::default() })
+    Ok(Sample {
+        writes,
+        reads,
+        usage: Some(usage),
+        others_processors: Some(others),
+        disk_bytes_per_event,
+        runtime_thread_seconds,
+        ..Sample::default()
+    })
 }
 
 /// Like [`measured`], for a fixed amount of reading. The measurement ends with `load`.

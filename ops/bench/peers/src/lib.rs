@@ -27,6 +27,7 @@ mod plots;
 mod process;
 mod report;
 mod runner;
+mod shape;
 mod statistics;
 pub mod systems;
 mod tables;

@@ -6,6 +6,8 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
+use crate::shape::Shape;
+
 /// Payload of a small event, in bytes.
 const SMALL_BYTES: usize = 256;
 /// Payload of a large event, in bytes.
@@ -76,6 +78,10 @@ pub enum Point {
     Actors1m,
     /// Headline: after a restart of all servers, recovers 10,000 actors whose 100 events each were written one at a time.
     ActorsRecovery,
+    /// Headline: as `actors-100k`, with long ids, a manifest and a tag. PostgreSQL has the tables of the JDBC plugin.
+    ActorsReal,
+    /// Headline, long: recovers 10,000 random actors out of a million with 20 events each, with a cold and a warm page cache.
+    RecoveryAtScale,
 }
 
 /// What a headline point stores before it measures.
@@ -84,6 +90,7 @@ pub(crate) struct Actors {
     pub journals: usize,
     /// Events per journal.
     pub events: usize,
+    pub shape: Shape,
 }
 
 /// Parameters of an append workload.
@@ -102,7 +109,8 @@ impl Point {
     pub const GROWING: [Self; 4] = [Self::Append1, Self::Append16, Self::Append128, Self::Append1024];
 
     /// The points with far more journals than requests in flight, as real actor systems have.
-    pub const HEADLINE: [Self; 3] = [Self::Actors100k, Self::Actors1m, Self::ActorsRecovery];
+    pub const HEADLINE: [Self; 5] =
+        [Self::Actors100k, Self::Actors1m, Self::ActorsRecovery, Self::ActorsReal, Self::RecoveryAtScale];
 
     /// The parameters, if this is an append-only point.
     #[must_use]
@@ -119,16 +127,19 @@ impl Point {
         }
     }
 
-    /// The journals, if this is a headline point. All three scale with [`Sizes::scattered_journals`].
+    /// The journals, if this is a headline point. All scale with [`Sizes::scattered_journals`].
     pub(crate) fn actors(self, sizes: &Sizes) -> Option<Actors> {
         let journals = sizes.scattered_journals;
-        match self {
+        let (journals, events, shape) = match self {
             // One event each would be too few for compactions to begin.
-            Self::Actors100k => Some(Actors { journals, events: 2 }),
-            Self::Actors1m => Some(Actors { journals: journals * 10, events: 1 }),
-            Self::ActorsRecovery => Some(Actors { journals: journals.div_ceil(10), events: sizes.journal_events }),
-            _ => None,
-        }
+            Self::Actors100k => (journals, 2, Shape::Bare),
+            Self::ActorsReal => (journals, 2, Shape::Real),
+            Self::Actors1m => (journals * 10, 1, Shape::Bare),
+            Self::ActorsRecovery => (journals.div_ceil(10), sizes.journal_events, Shape::Bare),
+            Self::RecoveryAtScale => (journals * 10, sizes.journal_events.div_ceil(5), Shape::Bare),
+            _ => return None,
+        };
+        Some(Actors { journals, events, shape })
     }
 
     /// The write load that accompanies the read and failure points.
@@ -140,7 +151,7 @@ impl Point {
     /// Whether the point takes minutes and gigabytes. Such points run only when named.
     #[must_use]
     pub fn is_long(self) -> bool {
-        matches!(self, Self::Scattered | Self::Steady | Self::Growth | Self::Replace)
+        matches!(self, Self::Scattered | Self::Steady | Self::Growth | Self::Replace | Self::RecoveryAtScale)
     }
 
     /// Whether the point needs its own cluster.
@@ -152,6 +163,11 @@ impl Point {
     /// for these long points or fail to sustain their rate.
     pub(crate) fn is_cairn_only(self) -> bool {
         matches!(self, Self::Restart | Self::Steady | Self::Growth | Self::Replace)
+    }
+
+    /// Whether only Cairn and batched PostgreSQL run the point.
+    pub(crate) fn is_for_closest_peer(self) -> bool {
+        matches!(self, Self::ActorsReal | Self::RecoveryAtScale)
     }
 
     /// Name on the command line and in the report.
@@ -186,6 +202,8 @@ impl fmt::Display for Point {
             Self::Actors100k => "append, many actors",
             Self::Actors1m => "append, ten times as many actors",
             Self::ActorsRecovery => "recovery of actors after a restart",
+            Self::ActorsReal => "append, many actors, real events",
+            Self::RecoveryAtScale => "recovery of a few actors among many",
             _ => "failover, 128 writers",
         })
     }

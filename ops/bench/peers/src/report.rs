@@ -78,10 +78,14 @@ pub struct Sample {
     pub writes: Option<Flow>,
     /// Reads. Each highest-number read counts as one event.
     pub reads: Option<Flow>,
+    /// The same reads, with the servers' files evicted from the page cache.
+    pub cold_reads: Option<Flow>,
     /// Writes of the same load on an empty cluster, or before the node was killed.
     pub baseline: Option<Flow>,
     /// Resource usage.
     pub usage: Option<Usage>,
+    /// CPU time of the busiest runtime thread, which is the leader's, in seconds.
+    pub runtime_thread_seconds: Option<f64>,
     /// Average cores used by other processes, including kernel threads that work for the benchmark.
     pub others_processors: Option<f64>,
     /// Without `usage`: disk space per event and node, excluding the WAL. With `usage`: bytes that all servers wrote to disk per

@@ -209,6 +209,7 @@ impl Trial<'_> {
         }
         match (point, point.actors(&self.plan.sizes)) {
             (Point::ActorsRecovery, Some(stored)) => return actors::recover(system, stored).await,
+            (Point::RecoveryAtScale, Some(stored)) => return actors::recover_sample(system, stored).await,
             (_, Some(stored)) => {
                 let restarts = point == Point::Actors100k && self.contender.skip_reason(Point::Restart).is_none();
                 return actors::append(system, self.plan, stored, restarts).await;

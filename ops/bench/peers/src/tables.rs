@@ -41,14 +41,18 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
         labeled(&reads, Measure::CLIENT_PROCESSOR),
     ];
     let journals = |point: Point| number(point.actors(sizes).map_or(0.0, |actors| actors.journals as f64));
-    let actors = |point: Point| {
-        let mut rows = each(point, &[Measure::EVENTS, Measure::P99, Measure::SERVERS_MICROS, Measure::WRITTEN, Measure::MEMORY]);
+    let actors = |point: Point, what: &str| {
+        let mut rows = each(
+            point,
+            &[Measure::EVENTS, Measure::P99, Measure::SERVERS_MICROS, Measure::RUNTIME_MICROS, Measure::WRITTEN, Measure::MEMORY],
+        );
         rows.push(("s until a node killed under this load serves".to_owned(), point, Measure::RESTART));
-        Section { title: format!("Appends over {} journals, 128 in flight", journals(point)), rows }
+        Section { title: format!("{what} over {} journals, 128 in flight", journals(point)), rows }
     };
     vec![
-        actors(Point::Actors100k),
-        actors(Point::Actors1m),
+        actors(Point::Actors100k, "Appends"),
+        actors(Point::Actors1m, "Appends"),
+        actors(Point::ActorsReal, "Appends of real events"),
         Section {
             title: format!(
                 "Recovery of {} actors of {} single events, after a restart",
@@ -56,6 +60,13 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
                 sizes.journal_events
             ),
             rows: each(Point::ActorsRecovery, &[Measure::EVENTS, Measure::P99, Measure::SERVERS_MICROS, Measure::MEMORY]),
+        },
+        Section {
+            title: format!("Recovery of a hundredth of {} actors, after a restart", journals(Point::RecoveryAtScale)),
+            rows: each(
+                Point::RecoveryAtScale,
+                &[Measure::EVENTS, Measure::P99, Measure::SERVERS_MICROS, Measure::COLD_READS, Measure::COLD_P99],
+            ),
         },
         Section { title: "Append throughput, events/s".to_owned(), rows: plain(&appends, Measure::EVENTS) },
         Section { title: "Append latency".to_owned(), rows: latencies.collect() },

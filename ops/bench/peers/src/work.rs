@@ -1,6 +1,5 @@
 //! The workloads: closed loops of writers and readers, identical for every system.
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,6 +15,7 @@ use tokio::time::Instant;
 use crate::contender::{System, Tail, Writer};
 use crate::failover::Record;
 use crate::plan::{Append, Point, Sizes};
+use crate::shape::{Shape, hash_of};
 
 /// Concurrency for creating writers and filling journals.
 const JOURNALS_IN_FLIGHT: usize = 16;
@@ -49,8 +49,12 @@ impl RetryingWriter {
     }
 
     /// A writer for [`RetryingWriter::store_in`].
-    pub async fn roaming(system: &Arc<dyn System>) -> Result<Self> {
-        Ok(Self { writer: system.roaming_writer(ATTEMPT_TIMEOUT).await.context("create a writer")?, highest: 0 })
+    pub async fn roaming(system: &Arc<dyn System>, shape: Shape) -> Result<Self> {
+        let writer = match shape {
+            Shape::Bare => system.roaming_writer(ATTEMPT_TIMEOUT).await,
+            Shape::Real => system.real_event_writer(ATTEMPT_TIMEOUT).await,
+        };
+        Ok(Self { writer: writer.context("create a writer")?, highest: 0 })
     }
 
     /// Stores one event after `tail`, and returns the journal's new tail.
@@ -180,7 +184,7 @@ impl Appenders {
         }
         each(shares, append, meter, |ordinal, mut share, payload, meter| async move {
             for iteration in (0_u64..).take_while(|_| !meter.is_over()) {
-                let picked = BuildHasherDefault::<DefaultHasher>::new().hash_one((ordinal, iteration)) as usize % share.len();
+                let picked = hash_of((ordinal, iteration)) as usize % share.len();
                 let started = Instant::now();
                 share[picked].store(&payload, append.batch, Some(&meter)).await?;
                 meter.done(started, append.batch as u64);

@@ -133,6 +133,18 @@ async fn check(name: SystemName) {
             let reads = sample.reads.as_ref().expect("measured");
             assert_eq!((reads.operations, reads.events), (30, 300), "every actor is recovered once");
         }
+        if point.point == Point::RecoveryAtScale {
+            for reads in [&sample.cold_reads, &sample.reads] {
+                assert_eq!(
+                    reads.as_ref().map(|reads| (reads.operations, reads.events)),
+                    Some((30, 60)),
+                    "a hundredth is recovered"
+                );
+            }
+        }
+        if point.point == Point::ActorsReal {
+            assert_eq!(sample.runtime_thread_seconds.is_some(), name == SystemName::Cairn);
+        }
         if point.point == Point::Restart || (point.point, name) == (Point::Actors100k, SystemName::Cairn) {
             assert!(sample.restart_seconds.is_some_and(|seconds| seconds > 0.0), "{sample:?}");
         }

@@ -5,7 +5,6 @@
 
 use std::fmt::Write as _;
 use std::fs;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, OnceLock};
@@ -24,6 +23,7 @@ use uuid::Uuid;
 use crate::contender::{Contender, Skipped, System, Tail, Writer};
 use crate::plan::Point;
 use crate::process::{Server, check_all_running, restart_all, stop_all, until_ready, version_of};
+use crate::shape::{self, Shape};
 
 /// Environment variables with this prefix would override the nodes' settings.
 const VARIABLE_PREFIX: &str = "CAIRN_";
@@ -197,6 +197,10 @@ impl Cluster {
         self.client.as_ref().context("the cluster is not ready yet")
     }
 
+    fn unclaimed(&self, shape: Shape) -> Result<Box<dyn Writer>> {
+        Ok(Box::new(Unclaimed { client: self.client()?.clone(), shape, journal: String::new(), highest: 0 }))
+    }
+
     /// Waits until the server at this index is ready.
     async fn until_serving(&self, index: usize) -> Result<()> {
         let (client, server, address) = (self.client()?, &self.servers[index], self.addresses[index].as_str());
@@ -231,6 +235,10 @@ impl System for Cluster {
         &self.servers
     }
 
+    fn has_runtime_thread(&self) -> bool {
+        true
+    }
+
     fn data_dirs(&self) -> Vec<PathBuf> {
         self.data_dirs.clone()
     }
@@ -244,7 +252,11 @@ impl System for Cluster {
     }
 
     async fn roaming_writer(&self, _: Duration) -> Result<Box<dyn Writer>> {
-        Ok(Box::new(Unclaimed { client: self.client()?.clone(), journal: String::new(), highest: 0 }))
+        self.unclaimed(Shape::Bare)
+    }
+
+    async fn real_event_writer(&self, _: Duration) -> Result<Box<dyn Writer>> {
+        self.unclaimed(Shape::Real)
     }
 
     async fn replay(&self, journal: &str) -> Result<u64> {
@@ -323,22 +335,32 @@ async fn ready_status(client: &cairn_client::Cairn, address: &str) -> Result<Sta
 /// Sends each write with its own sequence number and a writer id per journal.
 struct Unclaimed {
     client: cairn_client::Cairn,
+    shape: Shape,
     journal: String,
     highest: u64,
+}
+
+impl Unclaimed {
+    fn event(&self, payload: &Bytes) -> NewEvent {
+        let mut event = NewEvent::from(payload.clone());
+        if self.shape == Shape::Real {
+            (event.payload.serializer_id, event.payload.manifest) = (shape::SERIALIZER_ID, shape::MANIFEST.to_owned());
+            event.tags.push(shape::tag_of(&self.journal));
+        }
+        event
+    }
 }
 
 #[async_trait]
 impl Writer for Unclaimed {
     async fn append(&mut self, payload: &Bytes, events: usize) -> Result<()> {
-        // As incompressible as the random id of a real actor, without storing one per journal.
-        let half = |half: u8| BuildHasherDefault::<DefaultHasher>::new().hash_one((half, &self.journal));
         let numbers = (self.highest + 1..=self.highest + events as u64).map(SequenceNumber);
         let write = Write {
             persistence_id: PersistenceId::new(&self.journal)?,
-            writer: Uuid::from_u64_pair(half(0), half(1)).into(),
+            writer: shape::uuid_of(&self.journal).into(),
             epoch: None,
             after: None,
-            atomic_writes: vec![numbers.map(|number| NewEvent::from(payload.clone()).numbered(number)).collect()],
+            atomic_writes: vec![numbers.map(|number| self.event(payload).numbered(number)).collect()],
         };
         self.client.write(&write).await?.all_stored().map_err(|refusal| anyhow!("the write was rejected: {refusal:?}"))?;
         self.highest += events as u64;

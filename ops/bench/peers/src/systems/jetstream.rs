@@ -113,7 +113,7 @@ impl Contender for Jetstream {
 
     fn skip_reason(&self, point: Point) -> Option<&'static str> {
         match point {
-            _ if point.is_cairn_only() => Some(NOT_MEASURED),
+            _ if point.is_cairn_only() || point.is_for_closest_peer() => Some(NOT_MEASURED),
             _ if self.sync == Sync::Periodic || point.append().is_some() => None,
             Point::Mixed | Point::Storm | Point::Failover | Point::Actors100k | Point::Actors1m => None,
             // Writing to each journal once would take minutes.

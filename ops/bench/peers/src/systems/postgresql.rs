@@ -12,7 +12,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -27,6 +27,7 @@ use tokio_postgres::{Client, Config, NoTls, Statement};
 use crate::contender::{Contender, NOT_MEASURED, Skipped, System, Tail, Writer};
 use crate::plan::Point;
 use crate::process::{Server, find_program, restart_all, run, stop_all, until_ready, until_restarted, version_of};
+use crate::shape::Shape;
 use batcher::Batcher;
 
 /// Installation paths, as the parts before and after the major version.
@@ -50,6 +51,20 @@ const SEGMENT_EVENTS: usize = 32_768;
 const SCHEMA: &str = "CREATE TABLE event (
     persistence_id text NOT NULL, number bigint NOT NULL, payload bytea NOT NULL, PRIMARY KEY (persistence_id, number)
 )";
+/// The tables and indexes of pekko-persistence-jdbc 1.1. The view keeps the other statements working.
+const JDBC_SCHEMA: &str = "DROP TABLE event;
+CREATE TABLE event_journal (
+    ordering bigserial, persistence_id varchar(255) NOT NULL, sequence_number bigint NOT NULL, deleted boolean DEFAULT false NOT NULL,
+    writer varchar(255) NOT NULL, write_timestamp bigint, adapter_manifest varchar(255),
+    event_ser_id integer NOT NULL, event_ser_manifest varchar(255) NOT NULL, event_payload bytea NOT NULL,
+    meta_ser_id integer, meta_ser_manifest varchar(255), meta_payload bytea,
+    PRIMARY KEY (persistence_id, sequence_number)
+);
+CREATE UNIQUE INDEX ON event_journal (ordering);
+CREATE TABLE event_tag (
+    event_id bigint REFERENCES event_journal (ordering) ON DELETE CASCADE, tag varchar(256), PRIMARY KEY (event_id, tag)
+);
+CREATE VIEW event AS SELECT persistence_id, sequence_number AS number, event_payload AS payload FROM event_journal";
 const INSERT: &str = "INSERT INTO event (persistence_id, number, payload) VALUES ($1, $2, $3)";
 const INSERT_MANY: &str = "INSERT INTO event (persistence_id, number, payload)
     SELECT $1, $2 + place - 1, payload FROM unnest($3::bytea[]) WITH ORDINALITY AS new (payload, place)";
@@ -116,7 +131,10 @@ impl Contender for Postgresql {
             Point::Failover => Some("no automatic failover"),
             _ if point.is_cairn_only() => Some(NOT_MEASURED),
             // The rows are the same, and writing them unbatched takes minutes.
-            Point::ActorsRecovery => (self.statements == Statements::OnePerWrite).then_some("as batched"),
+            Point::ActorsRecovery | Point::RecoveryAtScale => {
+                (self.statements == Statements::OnePerWrite).then_some("as batched")
+            }
+            Point::ActorsReal => (self.statements == Statements::OnePerWrite).then_some(NOT_MEASURED),
             Point::Mixed | Point::Storm | Point::Scattered | Point::Actors100k | Point::Actors1m => None,
             _ if self.statements == Statements::OnePerWrite => None,
             _ => point.append().is_none_or(|append| append.batch > 1).then_some("as PostgreSQL"),
@@ -180,12 +198,13 @@ impl Contender for Postgresql {
         until_ready("two standbys are streaming", &all, async || check_standbys(&client).await).await?;
         client.batch_execute(SCHEMA).await.context("create the table")?;
         preallocate(&client, WAL_SEGMENTS).await?;
-        let (sessions, replays) = (Arc::new(Pool::new(ports[0], CONNECTIONS)), Pool::new(ports[0], REPLAY_CONNECTIONS));
+        let (sessions, replays) =
+            (Arc::new(Pool::new(ports[0], CONNECTIONS)), Mutex::new(Arc::new(Pool::new(ports[0], REPLAY_CONNECTIONS))));
         let batcher = match self.statements {
             Statements::OnePerWrite => None,
-            Statements::Batched => Some(Batcher::start(ports[0]).await?),
+            Statements::Batched => Some(Batcher::start(ports[0], Shape::Bare).await?),
         };
-        Ok(Arc::new(Cluster { servers, data_dirs, ports, sessions, replays, replays_after_restart: OnceLock::new(), batcher }))
+        Ok(Arc::new(Cluster { servers, data_dirs, ports, sessions, replays, batcher, jdbc_batcher: OnceCell::new() }))
     }
 }
 
@@ -305,9 +324,10 @@ struct Cluster {
     data_dirs: Vec<PathBuf>,
     ports: Vec<u16>,
     sessions: Arc<Pool>,
-    replays: Pool,
-    replays_after_restart: OnceLock<Pool>,
+    /// Replaced at each restart.
+    replays: Mutex<Arc<Pool>>,
     batcher: Option<Batcher>,
+    jdbc_batcher: OnceCell<Batcher>,
 }
 
 #[async_trait]
@@ -332,8 +352,18 @@ impl System for Cluster {
         Ok(Box::new(Appender { journal: journal.to_owned(), route, highest: 0, attempt_timeout }))
     }
 
+    async fn real_event_writer(&self, attempt_timeout: Duration) -> Result<Box<dyn Writer>> {
+        let batcher = self.jdbc_batcher.get_or_try_init(|| async {
+            connect(self.ports[0]).await?.batch_execute(JDBC_SCHEMA).await.context("create the JDBC tables")?;
+            Batcher::start(self.ports[0], Shape::Real).await
+        });
+        let route = Route::Batched(batcher.await?.clone(), self.sessions.clone());
+        Ok(Box::new(Appender { journal: String::new(), route, highest: 0, attempt_timeout }))
+    }
+
     async fn replay(&self, journal: &str) -> Result<u64> {
-        let session = self.replays_after_restart.get().unwrap_or(&self.replays).session().await?;
+        let replays = self.replays.lock().expect("not poisoned").clone();
+        let session = replays.session().await?;
         let rows = session.client.query_raw(&session.replay, [journal]).await?;
         let mut rows = std::pin::pin!(rows);
         let mut count = 0;
@@ -378,7 +408,8 @@ impl System for Cluster {
         for _ in 0..REPLAY_CONNECTIONS {
             replays.session().await?;
         }
-        self.replays_after_restart.set(replays).ok().context("the servers were already restarted")
+        *self.replays.lock().expect("not poisoned") = Arc::new(replays);
+        Ok(())
     }
 
     async fn kill_leader(&self) -> Result<()> {
