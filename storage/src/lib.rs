@@ -14,11 +14,13 @@ pub mod engine;
 mod entry;
 pub mod fjall_engine;
 pub mod fs;
+mod heads;
 pub mod keys;
 pub mod log;
 mod memory_engine;
 mod memtable;
 pub mod read_progress;
+mod seeded;
 pub mod store;
 
 pub use checkpoint::{Checkpoint, CheckpointCursor, CheckpointError, CheckpointInstall, CompleteCheckpoint};

@@ -32,7 +32,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
-use cairn_machine::{Batch, Command, Decision, Position, Reply, SaveId, ShardId, ShardState, Timestamp};
+use cairn_machine::{Batch, Position, Reply, SaveId, ShardId, ShardState, Timestamp};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
@@ -40,9 +40,8 @@ use crate::blocking::{Blocking, BlockingExt};
 use crate::engine::{Engine, Keyspace};
 use crate::entry::EntryId;
 use crate::keys::meta::{Membership, Meta};
-use crate::memtable::Seeded;
 use crate::read_progress::ReadTracker;
-use apply::{Loaded, Plan, plan};
+use crate::seeded::Seeded;
 use corruption::CorruptionMark;
 use gc::mass_deletion::MassDeletion;
 use gc::positions::PositionGc;
@@ -95,7 +94,7 @@ pub struct StoreStatistics {
     pub memtable_bytes: usize,
     /// Immutable memtables waiting to be flushed.
     pub frozen_memtables: usize,
-    /// Journal heads cached after a flush or a lookup.
+    /// Journal heads in memory.
     pub cached_heads: usize,
     /// Bytes on disk.
     pub disk_bytes: u64,
@@ -103,6 +102,10 @@ pub struct StoreStatistics {
     pub runs: usize,
     /// Flushes since the store was opened.
     pub flushes: u64,
+    /// The rows that those flushes wrote.
+    pub flushed_rows: u64,
+    /// The bytes of their keys and values.
+    pub flushed_bytes: u64,
     /// Journals whose deleted events are still on disk.
     pub journals_to_reclaim: usize,
     /// Corruption errors since the store was opened.
@@ -149,6 +152,8 @@ pub(crate) struct Inner {
     corruption: CorruptionMark,
     corruptions: AtomicU64,
     flushes: AtomicU64,
+    flushed_rows: AtomicU64,
+    flushed_bytes: AtomicU64,
     unplanned_reads: AtomicU64,
     is_compacting: AtomicBool,
     /// Blob GC became due and has not finished.
@@ -282,7 +287,7 @@ impl ShardStore {
 
     /// Limits the memory of the cached heads, in addition to [their number](StoreSettings::cached_heads_max).
     pub fn limit_head_cache(&self, bytes_max: usize) {
-        self.inner.state_mut().cached.bytes_max = bytes_max;
+        self.inner.state_mut().heads.bytes_max = bytes_max;
     }
 
     /// Polls the results of background compaction. Call it periodically, because the engine sends no notifications. A failed
@@ -310,10 +315,12 @@ impl ShardStore {
         StoreStatistics {
             memtable_bytes: state.bytes(),
             frozen_memtables: state.frozen.len(),
-            cached_heads: state.cached.len(),
+            cached_heads: state.heads.len(),
             disk_bytes,
             runs,
             flushes: self.inner.flushes.load(Ordering::Relaxed),
+            flushed_rows: self.inner.flushed_rows.load(Ordering::Relaxed),
+            flushed_bytes: self.inner.flushed_bytes.load(Ordering::Relaxed),
             journals_to_reclaim,
             corruptions: self.inner.corruptions.load(Ordering::Relaxed),
             unplanned_reads: self.inner.unplanned_reads.load(Ordering::Relaxed),
@@ -331,15 +338,22 @@ impl ShardStore {
         batch: Option<&Batch>,
         membership: Option<MembershipChange>,
     ) -> Result<Vec<Reply>, StoreError> {
-        let inner = &*self.inner;
-        let _permit = inner.apply_lock.acquire().await.expect("the semaphore is never closed");
-        inner.check()?;
-        let outcome = async {
-            inner.wait_for_capacity().await?;
-            inner.apply(entry, batch, membership).await
-        };
-        // If one entry cannot be applied, no later entry may be.
-        outcome.await.map_err(|error| inner.fail(error))
+        let mut replies = Vec::with_capacity(batch.map_or(0, |batch| batch.commands.len()));
+        self.inner.apply_in_turn(entry, batch, membership, Some(&mut replies)).await?;
+        Ok(replies)
+    }
+
+    /// Like [`Self::apply`], for an entry whose replies nobody awaits, as on a follower.
+    ///
+    /// # Errors
+    /// As for [`Self::apply`].
+    pub async fn apply_without_replies(
+        &self,
+        entry: EntryId,
+        batch: Option<&Batch>,
+        membership: Option<MembershipChange>,
+    ) -> Result<(), StoreError> {
+        self.inner.apply_in_turn(entry, batch, membership, None).await
     }
 }
 
@@ -381,6 +395,8 @@ impl Inner {
             corruption: CorruptionMark::new(opened.corruption),
             corruptions: AtomicU64::new(0),
             flushes: AtomicU64::new(0),
+            flushed_rows: AtomicU64::new(0),
+            flushed_bytes: AtomicU64::new(0),
             unplanned_reads: AtomicU64::new(0),
             is_compacting: AtomicBool::new(false),
             is_blob_gc_pending: AtomicBool::new(false),
@@ -446,7 +462,7 @@ impl Inner {
         let progress = Progress { applied: meta.applied, flushed: meta.applied };
         let newest = newest_position(&meta.shard);
         let mut new = State::new(keyspace, generation, meta, &self.settings);
-        new.cached.bytes_max = self.state().cached.bytes_max;
+        new.heads.bytes_max = self.state().heads.bytes_max;
         let old = std::mem::replace(&mut *self.state_mut(), new);
         self.corruption.reset();
         // A freshly installed generation contains no deleted rows.
@@ -459,26 +475,6 @@ impl Inner {
         Ok(())
     }
 
-    /// Back-pressure: waits until the active memtable has capacity.
-    async fn wait_for_capacity(&self) -> Result<(), StoreError> {
-        let mut progress = self.progress.subscribe();
-        loop {
-            progress.mark_unchanged();
-            {
-                let mut state = self.state_mut();
-                if state.has_capacity(self.settings.memtable_bytes_max) {
-                    return Ok(());
-                }
-                if state.may_freeze() {
-                    state.freeze();
-                    self.wake_flusher.notify_one();
-                    return Ok(());
-                }
-            }
-            self.progressed(&mut progress).await?;
-        }
-    }
-
     /// Waits until a flush completes.
     async fn progressed(&self, progress: &mut watch::Receiver<Progress>) -> Result<(), StoreError> {
         let mut failure = self.failure.subscribe();
@@ -489,105 +485,11 @@ impl Inner {
             _ = progress.changed() => Ok(()),
         }
     }
-
-    async fn apply(
-        &self,
-        entry: EntryId,
-        batch: Option<&Batch>,
-        membership: Option<MembershipChange>,
-    ) -> Result<Vec<Reply>, StoreError> {
-        let mut loaded = Loaded::default();
-        let commands = batch.map_or(&[][..], |batch| &batch.commands);
-        let hashes = Seeded(self.settings.hash_seed).hashes(commands.iter().map(Command::persistence_id));
-        let outcome = loop {
-            let (plan, keyspace) = {
-                let mut state = self.state_mut();
-                check_order(state.meta.applied, entry)?;
-                let plan = batch.map_or_else(Plan::default, |batch| {
-                    // Prefetch again after waiting for the engine: the CPU cache is cold, and the active memtable may have
-                    // changed.
-                    let guesses = state.prefetch(&hashes);
-                    plan(&state, &loaded, batch, guesses)
-                });
-                if plan.is_ready() {
-                    break self.apply_planned(&mut state, entry, batch, membership, &loaded, &plan)?;
-                }
-                (plan, Arc::clone(&state.keyspace))
-            };
-            let lookups = self.lookups.clone();
-            loaded = self.blocking.run(move || loaded.load(&*keyspace, plan, &lookups)).await?;
-        };
-        // The state lock is released, so the observer may read the store.
-        if let Some(observer) = &self.settings.applied {
-            let Outcome { decisions, state_hash, .. } = &outcome;
-            observer.applied(&AppliedEntry { shard: self.shard, entry, batch, decisions, state_hash: *state_hash });
-        }
-        Ok(outcome.replies)
-    }
-
-    fn apply_planned(
-        &self,
-        state: &mut State,
-        entry: EntryId,
-        batch: Option<&Batch>,
-        membership: Option<MembershipChange>,
-        loaded: &Loaded,
-        plan: &Plan,
-    ) -> Result<Outcome, StoreError> {
-        let (mut replies, mut decisions) = (Vec::new(), Vec::new());
-        let mut changed = Vec::new();
-        if let Some(batch) = batch {
-            state.active.count(batch);
-            let mut applying = ApplyView::new(state, loaded, plan, self.subscribers.has_subscriptions());
-            let (state_machine, is_observed) = (&*self.settings.state_machine, self.settings.applied.is_some());
-            replies = applying.apply(batch, |view, command| {
-                let decision = state_machine.decide(view, command, batch.moment)?;
-                if is_observed {
-                    decisions.push(decision.clone());
-                }
-                Ok(decision)
-            })?;
-            self.unplanned_reads.fetch_add(applying.unplanned(), Ordering::Relaxed);
-            changed = applying.into_highest();
-        }
-        if let Some(change) = membership {
-            state.meta.membership = Some(Membership { entry: Some(entry), bytes: change.membership });
-            state.meta.seen_nodes = change.seen_nodes;
-        }
-        state.meta.applied = Some(entry);
-        for (persistence_id, head) in loaded.heads() {
-            state.cached.put(persistence_id, head);
-        }
-        if state.track_removals() {
-            self.wake_flusher.notify_one();
-        }
-        // Order matters, as in `replace`.
-        self.subscribers.advance(newest_position(state.shard()), &changed);
-        self.progress.send_modify(|progress| progress.applied = Some(entry));
-        Ok(Outcome { replies, decisions, state_hash: state.shard().chain })
-    }
-}
-
-/// The result of applying an entry.
-struct Outcome {
-    replies: Vec<Reply>,
-    /// Collected only if there is an observer.
-    decisions: Vec<Decision>,
-    state_hash: u128,
 }
 
 /// The position of the newest event, or 0 if there is none.
 fn newest_position(shard: &ShardState) -> Position {
     Position(shard.next_position.0.saturating_sub(1))
-}
-
-fn check_order(applied: Option<EntryId>, entry: EntryId) -> Result<(), StoreError> {
-    match applied {
-        Some(applied) if entry.index <= applied.index => {
-            Err(StoreError::broken(format!("entry {entry} is out of order: entry {applied} is already applied")))
-        }
-        _ => Ok(()),
-    }
 }
 
 #[cfg(test)]

@@ -81,7 +81,7 @@ fn converting(criterion: &mut Criterion) {
         let convert = |request: v1::PipelinedWrite| Write::try_from(request).expect("within the limits");
         let expected = AtomicWrite::new(&events(1..count + 1)).expect("within the limits");
         let write = convert(request.clone());
-        assert_eq!(write.atomic_writes, [expected]);
+        assert_eq!(write.atomic_writes[..], [expected]);
         assert_eq!((write.epoch, write.after), (Some(WriterEpoch(1)), Some(SequenceNumber(0))));
         group.throughput(throughput(count, message(count).len()));
         group.bench_function(BenchmarkId::new("to_rules", count), |bencher| {

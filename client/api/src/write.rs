@@ -1,12 +1,12 @@
 //! Wire conversions for journal commands: write, claim and delete-to.
 
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX};
-use cairn_machine::{AtomicWrite, Claim, DeleteTo, Invalid, SequenceNumber, Write, check_size};
+use cairn_machine::{AtomicWrite, AtomicWrites, Claim, DeleteTo, Invalid, SequenceNumber, Write, check_size};
 
 use crate::event::{persistence_id, writer_id};
 use crate::number::{epoch, sequence_number, signed};
 use crate::v1;
-use crate::wire::event::{atomic_write_len, take_events};
+use crate::wire::event::{EventDecoder, atomic_write_len};
 use crate::wire::pipeline::PipelinedWrite;
 
 /// Upper bound on how much an atomic write grows when Cairn's client re-encodes it. An event of at least 2 bytes gains 2 for an
@@ -27,22 +27,36 @@ impl TryFrom<PipelinedWrite> for Write {
     type Error = Invalid;
 
     fn try_from(wire: PipelinedWrite) -> Result<Self, Invalid> {
+        WriteDecoder::default().decode(wire)
+    }
+}
+
+/// Converts the writes of one message, with shared scratch memory. It keeps that message alive.
+#[derive(Debug, Default)]
+pub struct WriteDecoder(EventDecoder);
+
+impl WriteDecoder {
+    /// Validates a write and encodes its events for the log.
+    ///
+    /// # Errors
+    /// [`Invalid`] describes the violation.
+    pub fn decode(&mut self, wire: PipelinedWrite) -> Result<Write, Invalid> {
         check_count(wire.atomic_writes.len())?;
         let persistence_id = persistence_id(wire.persistence_id)?;
         let writer = writer_id(wire.writer_id)?;
         let epoch = wire.epoch.map(|number| epoch("epoch", number)).transpose()?;
         let after = wire.after.map(|after| sequence_number("after", after)).transpose()?;
-        let mut atomic_writes = Vec::with_capacity(wire.atomic_writes.len());
+        let mut atomic_writes = AtomicWrites::with_capacity(wire.atomic_writes.len());
         let mut last = SequenceNumber(0);
         for wire in &wire.atomic_writes {
             check_bytes(wire.len())?;
-            let events = take_events(wire)?;
+            let events = self.0.decode(wire)?;
             // Also limit the size in the client's encoding, which is larger than the stored one, so that any accepted write can
             // be exported and imported again.
             if wire.len() > ATOMIC_WRITE_BYTES_MAX / GROWTH_MAX {
-                check_bytes(atomic_write_len(&events))?;
+                check_bytes(atomic_write_len(events))?;
             }
-            let atomic_write = AtomicWrite::new(&events)?;
+            let atomic_write = AtomicWrite::new(events)?;
             if atomic_write.first() <= last {
                 let found = atomic_write.first().to_wire();
                 return Err(Invalid::SequenceNumber {
@@ -53,7 +67,7 @@ impl TryFrom<PipelinedWrite> for Write {
             last = atomic_write.last();
             atomic_writes.push(atomic_write);
         }
-        Ok(Self { persistence_id, writer, epoch, after, atomic_writes })
+        Ok(Write { persistence_id, writer, epoch, after, atomic_writes })
     }
 }
 
@@ -122,6 +136,36 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::wire::event::take_events;
+
+    #[test]
+    fn decoder_carries_nothing_from_one_write_into_the_next() {
+        let payload = |text: &'static str| v1::Payload { serializer_id: 3, manifest: text.to_owned(), data: text.into() };
+        let bare = |sequence_number| v1::Event { sequence_number, ..v1::Event::default() };
+        let full = |sequence_number, tags: &[&str]| v1::Event {
+            sequence_number,
+            payload: Some(payload("payload")),
+            adapter_manifest: "adapter".to_owned(),
+            metadata: Some(payload("metadata")),
+            tags: tags.iter().map(ToString::to_string).collect(),
+        };
+        let writes = [
+            vec![full(1, &["long tag", "b"]), full(2, &["c"])],
+            vec![full(3, &["d"]), bare(4), bare(5)],
+            vec![bare(6)],
+            vec![bare(0)],
+            vec![full(7, &["e", ""])],
+            vec![],
+        ];
+        let writes = writes.map(|events| {
+            let atomic_writes = vec![v1::AtomicWrite { events }];
+            PipelinedWrite::from(v1::WriteRequest { persistence_id: "a".to_owned(), atomic_writes, ..Default::default() })
+        });
+        let mut decoder = WriteDecoder::default();
+        for write in writes.iter().flat_map(|one| writes.iter().flat_map(move |other| [one, other])) {
+            assert_eq!(decoder.decode(write.clone()), Write::try_from(write.clone()));
+        }
+    }
 
     #[test]
     fn worst_case_reencoding_stays_within_growth_max() {

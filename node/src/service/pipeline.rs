@@ -21,8 +21,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use cairn_api::v1::{self, Failure, Reason, pipeline_request, pipeline_response};
+use cairn_api::write::WriteDecoder;
 use cairn_api::{Freshness, PIPELINE_MESSAGE_REQUESTS_MAX, ReadHighest, Recover, Replay};
-use cairn_machine::{Claim, Command, Invalid, ShardId, Write};
+use cairn_machine::{Claim, Command, Invalid, ShardId};
 use futures::StreamExt;
 use futures::future::join_all;
 use tokio::sync::{mpsc, oneshot};
@@ -181,19 +182,26 @@ impl Inbound {
     }
 
     fn sort(&self, message: v1::PipelineRequest, grants: &Grants<'_>) -> Sorted {
-        let mut sorted = Sorted::default();
+        let (mut sorted, mut decoder) = (Sorted::default(), WriteDecoder::default());
         for request in message.requests {
             let request_id = request.request_id;
-            if let Err(failure) = self.sort_one(request_id, request.kind, grants, &mut sorted) {
+            if let Err(failure) = self.sort_one(request_id, request.kind, grants, &mut decoder, &mut sorted) {
                 sorted.rejected.push(ReadyResponse::new(Ticket::of_one_outcome(request_id), ResponseKind::Failure(failure)));
             }
         }
         sorted
     }
 
-    fn sort_one(&self, request_id: u64, kind: Option<Kind>, grants: &Grants<'_>, sorted: &mut Sorted) -> Result<(), Failure> {
+    fn sort_one(
+        &self,
+        request_id: u64,
+        kind: Option<Kind>,
+        grants: &Grants<'_>,
+        decoder: &mut WriteDecoder,
+        sorted: &mut Sorted,
+    ) -> Result<(), Failure> {
         let command = match kind {
-            Some(Kind::Write(write)) => Command::Write(Write::try_from(write)?),
+            Some(Kind::Write(write)) => Command::Write(decoder.decode(write)?),
             Some(Kind::Claim(claim)) => Command::Claim(Claim::try_from(claim)?),
             Some(Kind::DeleteTo(delete)) => Command::DeleteTo(delete.try_into()?),
             Some(Kind::Save(save)) => Command::SaveSnapshot(Box::new((*save).try_into()?)),

@@ -17,7 +17,7 @@ const MEMTABLES_PER_SHARD: usize = 3;
 /// WAL.
 const MEMTABLE_BYTES: std::ops::RangeInclusive<usize> = MIB..=64 * MIB;
 /// The memory of a small cached head.
-const HEAD_BYTES: usize = 300;
+const HEAD_BYTES: usize = 340;
 /// The sizes without a budget.
 const MEMTABLE_BYTES_DEFAULT: usize = 8 * MIB;
 const BLOCK_CACHE_BYTES_DEFAULT: u64 = 16 * MIB as u64;

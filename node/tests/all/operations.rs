@@ -64,7 +64,7 @@ async fn readyz_suffix(network: &DuplexNetwork, id: u64, reason: &str) -> Option
 #[tokio::test]
 async fn recovering_node_reports_its_progress() {
     const JOURNALS: i64 = 50;
-    let mut cluster = Cluster::bootstrap(1, 1).await;
+    let mut cluster = Cluster::with_settings(1, 1, |settings| settings.storage.heads_cached_max = Some(1)).await;
     for journal in 1..=JOURNALS {
         cluster.write(&format!("journal-{journal}"), 1, b"x").await;
     }
@@ -152,13 +152,13 @@ async fn lagging_replica_reports_how_far_it_is_behind() {
     const LAG_MAX: u64 = 50;
     let cluster = cluster_of_three_with(|settings| {
         slow_elections(settings);
-        settings.raft.lag_entries_max = LAG_MAX;
+        (settings.raft.lag_entries_max, settings.storage.heads_cached_max) = (LAG_MAX, Some(1));
     })
     .await;
     let (leader, follower) = (cluster.leader(0).await, cluster.follower(0).await);
     let allowed = &cluster.members[&follower].jobs_allowed;
     let held = allowed.forget_permits(Semaphore::MAX_PERMITS);
-    // Applying needs a state store lookup per journal, which is blocked on this replica.
+    // Applying needs a state store lookup for each journal after the first, which is blocked on this replica.
     for number in 1..=2 * LAG_MAX {
         let write = write_request(&format!("journal-{number}"), 1, b"x");
         cluster.journal(leader).write(write).await.expect("two of three are enough");

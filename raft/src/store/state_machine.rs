@@ -55,9 +55,9 @@ impl StateMachineAdapter {
         if let Some(record) = record {
             self.shared.push(entry.log_id, record);
         }
-        let replies = self.store.apply(id, batch.as_ref(), change).await.map_err(failed)?;
-        if let Some(responder) = responder {
-            responder.send(Replies(replies));
+        match responder {
+            Some(responder) => responder.send(Replies(self.store.apply(id, batch.as_ref(), change).await.map_err(failed)?)),
+            None => self.store.apply_without_replies(id, batch.as_ref(), change).await.map_err(failed)?,
         }
         Ok(())
     }

@@ -287,6 +287,8 @@ impl Start {
         let store_settings = StoreSettings {
             memtable_bytes_max: self.memtable_bytes_max,
             state_machine: self.state_machine,
+            // A new journal then needs a lookup, which tests can stall.
+            cached_heads_max: 0,
             ..StoreSettings::default()
         };
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(self.disk));
@@ -509,7 +511,7 @@ pub fn batch(name: &str, number: u64, bytes: Bytes) -> Batch {
         writer: WriterId::new("test").unwrap(),
         epoch: None,
         after: None,
-        atomic_writes: vec![AtomicWrite::new(&[event]).unwrap()],
+        atomic_writes: [AtomicWrite::new(&[event]).unwrap()].into(),
     });
     Batch { moment: Timestamp(1), commands: vec![command] }
 }

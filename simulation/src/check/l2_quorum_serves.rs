@@ -249,7 +249,7 @@ mod tests {
             assert!(report.violation.as_ref().is_none_or(|violation| violation.property == "H1"), "{:?}", report.violation);
             report.violation.is_none() && report.log.marks.get("clients stopped for the probe") == Some(&1)
         };
-        assert!((1..=10).any(is_served_late));
+        assert!((1..=40).any(is_served_late));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The commands that can be proposed to a shard. Each must pass [`Command::check`] first.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::event::{AtomicWrite, Invalid, Payload, check_metadata, check_size};
 use crate::ids::{PersistenceId, SaveId, SaveNumber, SequenceNumber, WriterEpoch, WriterId};
@@ -83,6 +84,9 @@ fn check_range(number: SequenceNumber) -> Result<(), Invalid> {
     Err(Invalid::SequenceNumber { found: number.0.cast_signed(), reason: "exceeds the maximum" })
 }
 
+/// The atomic writes of a command. Nearly always there is one, which needs no allocation.
+pub type AtomicWrites = SmallVec<[AtomicWrite; 1]>;
+
 /// Atomic writes to one journal. They are applied in order, and each succeeds or fails separately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
@@ -96,7 +100,7 @@ pub struct Write {
     /// If set, the journal's highest sequence number must equal this value before the first atomic write that is not a retry.
     pub after: Option<SequenceNumber>,
     /// The atomic writes, with strictly increasing sequence numbers. If empty, the command is only a check of `after`.
-    pub atomic_writes: Vec<AtomicWrite>,
+    pub atomic_writes: AtomicWrites,
 }
 
 impl Write {

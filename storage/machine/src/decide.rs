@@ -18,7 +18,7 @@ use crate::batch::Batch;
 use crate::change::{Change, Decision, Head, ShardState};
 use crate::command::Command;
 use crate::ids::{PersistenceId, Timestamp};
-use crate::reply::Reply;
+use crate::reply::{Reply, WriteOutcome};
 use crate::view::View;
 
 /// A mutable [`View`].
@@ -36,14 +36,29 @@ pub trait Store: View {
     fn seal(&mut self, chain: u128) -> Result<(), Self::Error>;
 }
 
+/// Empty lists that the decision on a write takes instead of allocating its own. They never affect its content.
+#[derive(Debug, Default)]
+pub struct Buffers {
+    changes: Vec<Change>,
+    outcomes: Vec<WriteOutcome>,
+}
+
 /// Computes the reply and the changes for one command, without applying them.
 ///
 /// # Errors
 /// Only if the view fails. A rejected command is a normal reply.
 pub fn decide<V: View>(view: &V, command: &Command, moment: Timestamp) -> Result<Decision, V::Error> {
+    decide_into(view, command, moment, &mut Buffers::default())
+}
+
+/// Like [`decide`], with the caller's buffers.
+///
+/// # Errors
+/// As for [`decide`].
+pub fn decide_into<V: View>(view: &V, command: &Command, moment: Timestamp, buffers: &mut Buffers) -> Result<Decision, V::Error> {
     let with_upload_gc = |deletion| snapshot::with_idle_uploads_dropped(view.shard(), deletion, moment);
     match command {
-        Command::Write(command) => write::decide(view, command, moment),
+        Command::Write(command) => write::decide(view, command, moment, buffers),
         Command::Claim(command) => claim::decide(view, command),
         Command::DeleteTo(command) => delete::decide(view, command).map(with_upload_gc),
         Command::SnapshotChunk(command) => snapshot::decide_chunk(view, command, moment),
@@ -54,27 +69,36 @@ pub fn decide<V: View>(view: &V, command: &Command, moment: Timestamp) -> Result
     }
 }
 
-/// Decides a batch's commands with `decide` and applies them, in order. Each sees the effects of the earlier ones.
+/// Decides a batch's commands with `decide` and applies them, in order. Each sees the effects of the earlier ones. Their replies
+/// are appended to `replies`, if anyone wants them.
 ///
 /// # Errors
 /// If the store or `decide` fails.
 pub fn apply_batch<S: Store>(
     store: &mut S,
     batch: &Batch,
-    mut decide: impl FnMut(&S, &Command) -> Result<Decision, S::Error>,
-) -> Result<Vec<Reply>, S::Error> {
+    mut replies: Option<&mut Vec<Reply>>,
+    mut decide: impl FnMut(&S, &Command, &mut Buffers) -> Result<Decision, S::Error>,
+) -> Result<(), S::Error> {
     let mut chain = chain::Chain::after(store.shard().chain, batch.commands.len());
-    let mut replies = Vec::with_capacity(batch.commands.len());
+    let mut buffers = Buffers::default();
     for command in &batch.commands {
-        let decision = decide(store, command)?;
+        let mut decision = decide(store, command, &mut buffers)?;
         chain.add(&decision);
-        for change in decision.changes {
-            store.change(change)?;
+        decision.changes.drain(..).try_for_each(|change| store.change(change))?;
+        if buffers.changes.capacity() == 0 {
+            buffers.changes = decision.changes;
         }
-        replies.push(decision.reply);
+        match (&mut replies, decision.reply) {
+            (Some(replies), reply) => replies.push(reply),
+            (None, Reply::Write(mut reply)) => {
+                reply.outcomes.clear();
+                buffers.outcomes = reply.outcomes;
+            }
+            (None, _) => {}
+        }
     }
-    store.seal(chain.seal())?;
-    Ok(replies)
+    store.seal(chain.seal())
 }
 
 /// The journal's head, or a new one if the journal does not exist.

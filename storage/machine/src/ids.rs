@@ -11,18 +11,17 @@ use crate::event::Invalid;
 use crate::limits::{PERSISTENCE_ID_BYTES_MAX, WRITER_ID_BYTES_MAX};
 use crate::name::Name;
 
-/// A persistence id up to this length is stored inline. It fits a type name and a UUID, and makes the struct 64 bytes.
-const PERSISTENCE_ID_INLINE_BYTES: usize = 62;
-/// A writer id up to this length is stored inline. It fits a UUID, and makes the struct 40 bytes.
-const WRITER_ID_INLINE_BYTES: usize = 38;
-
 /// The name of a journal: non-blank UTF-8 of at most [`PERSISTENCE_ID_BYTES_MAX`] bytes. Any character is allowed, including NUL.
 /// Ids are compared bytewise and never normalized.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct PersistenceId(Name<PERSISTENCE_ID_INLINE_BYTES>);
+pub struct PersistenceId(Name<{ PersistenceId::INLINE_BYTES }>);
 
 impl PersistenceId {
+    /// An id up to this length is stored inline. It fits a type name and a UUID, and makes the struct 64 bytes.
+    #[doc(hidden)]
+    pub const INLINE_BYTES: usize = 62;
+
     /// Parses a persistence id.
     ///
     /// # Errors
@@ -94,9 +93,13 @@ impl fmt::Debug for PersistenceId {
 /// Identifies one incarnation of a persistent actor. Cairn's client uses a UUID, other plugins may use any text, and an empty id
 /// means that the writer is unknown.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct WriterId(Name<WRITER_ID_INLINE_BYTES>);
+pub struct WriterId(Name<{ WriterId::INLINE_BYTES }>);
 
 impl WriterId {
+    /// An id up to this length is stored inline. It fits a UUID, and makes the struct 40 bytes.
+    #[doc(hidden)]
+    pub const INLINE_BYTES: usize = 38;
+
     /// Parses a writer id.
     ///
     /// # Errors

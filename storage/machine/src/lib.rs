@@ -35,10 +35,10 @@ pub use batch::Batch;
 pub use change::{Change, Decision, FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
 pub use codec::{BufferedSink, DecodeError, Events, Sink, TaggedEvent, decode_varint};
 pub use command::{
-    AbortUpload, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData,
-    Write,
+    AbortUpload, AtomicWrites, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk,
+    SnapshotData, Write,
 };
-pub use decide::{Store, apply_batch, decide};
+pub use decide::{Buffers, Store, apply_batch, decide, decide_into};
 pub use event::{AtomicWrite, Event, Invalid, Payload, ReplaySink, StoredEvent, StoredEvents, check_event, check_size};
 pub use ids::{
     JournalId, NodeId, PersistenceId, Position, SaveId, SaveNumber, SequenceNumber, ShardId, Timestamp, WriterEpoch, WriterId,

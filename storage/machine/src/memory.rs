@@ -57,10 +57,9 @@ impl MemoryStore {
 
     /// Applies a batch and returns the replies to its commands.
     pub fn apply(&mut self, batch: &Batch) -> Vec<Reply> {
-        match apply_batch(self, batch, |store, command| decide(store, command, batch.moment)) {
-            Ok(replies) => replies,
-            Err(never) => match never {},
-        }
+        let mut replies = Vec::with_capacity(batch.commands.len());
+        let Ok(()) = apply_batch(self, batch, Some(&mut replies), |store, command, _| decide(store, command, batch.moment));
+        replies
     }
 
     /// A journal's head, or `None` if the journal does not exist.

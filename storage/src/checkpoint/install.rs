@@ -347,11 +347,7 @@ impl Builder {
     }
 
     fn add_chunks(&mut self, writes: &[StoredWrite]) -> Result<(), CheckpointError> {
-        let Some(first) = writes.first() else { return Ok(()) };
-        for (key, value) in chunk_rows(first.journal, writes) {
-            self.add_row(key, value)?;
-        }
-        Ok(())
+        chunk_rows(writes).try_for_each(|(key, value)| self.add_row(key, value))
     }
 
     fn add_row(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), CheckpointError> {

@@ -4,10 +4,14 @@
 //! but deleted ones may be trimmed from its start. The flags are in the key so that GC can delete a chunk without tags without
 //! reading it.
 
+use std::borrow::Borrow;
+
 use bytes::{Buf, Bytes};
 use cairn_machine::{DecodeError, JournalId, Position, SequenceNumber, StoredWrite, Timestamp, WriterId, prefetch};
+use smallvec::SmallVec;
 
-use super::{Family, KeyReader, check_version, malformed, varint};
+use super::{Family, KeyReader, RowBuffer, check_version, malformed, varint};
+use crate::engine::Row;
 
 /// Maximum events in a chunk with more than one write.
 pub(crate) const EVENTS_MAX: usize = 64;
@@ -31,11 +35,19 @@ pub struct ChunkKey {
     pub has_tags: bool,
 }
 
+impl ChunkKey {
+    /// The key after its family.
+    fn encode(self) -> [u8; 17] {
+        let mut key = [if self.has_tags { HAS_TAGS } else { 0 }; 17];
+        key[..16].copy_from_slice([self.journal.0, self.last.0].map(u64::to_be_bytes).as_flattened());
+        key
+    }
+}
+
 /// The key of a chunk.
 #[must_use]
 pub(crate) fn key(chunk: ChunkKey) -> Bytes {
-    let flags = if chunk.has_tags { HAS_TAGS } else { 0 };
-    super::key(Family::Chunk, &[&chunk.journal.0.to_be_bytes(), &chunk.last.0.to_be_bytes(), &[flags]])
+    super::key(Family::Chunk, &[&chunk.encode()])
 }
 
 /// The scan start for chunks that hold `from` or later sequence numbers.
@@ -72,36 +84,42 @@ pub fn decode_key(key: &[u8]) -> Result<ChunkKey, DecodeError> {
     Ok(ChunkKey { journal, last, has_tags: flags & HAS_TAGS != 0 })
 }
 
-/// Encodes consecutive writes of one journal: each distinct writer id once, then the writes, delta-encoded.
+/// Encodes consecutive writes of one journal. The value has each distinct writer id once, then the writes, delta-encoded.
 ///
 /// # Panics
 /// If `writes` is empty or out of order.
 #[must_use]
-pub(crate) fn encode(writes: &[StoredWrite]) -> Bytes {
-    let first = writes.first().expect("a chunk holds a write");
-    let length: usize = writes.iter().map(|write| write.body.len() + 24).sum();
-    let mut out = Vec::with_capacity(64 + length);
-    out.push(VERSION);
-    varint::put(&mut out, first.journal.0);
-    let mut writers: Vec<&WriterId> = Vec::new();
-    let indexes: Vec<usize> = writes.iter().map(|write| index_of(&mut writers, &write.writer)).collect();
-    varint::put(&mut out, writers.len() as u64);
-    writers.iter().for_each(|writer| varint::put_bytes(&mut out, writer.as_bytes()));
-    let mut base = DeltaBase::default();
-    for (write, writer) in with_bodies_prefetched(writes).zip(indexes) {
-        base.put(&mut out, write, writer);
-    }
-    out.into()
+pub(crate) fn row(buffer: &mut RowBuffer, writes: &[impl Borrow<StoredWrite>]) -> Row {
+    let writes = writes.iter().map(Borrow::borrow);
+    let StoredWrite { journal, last, .. } = *writes.clone().next_back().expect("a chunk holds a write");
+    let key = ChunkKey { journal, last, has_tags: writes.clone().any(StoredWrite::has_tags) };
+    buffer.row(Family::Chunk, &[&key.encode()], |out| {
+        out.push(VERSION);
+        varint::put(out, journal.0);
+        let mut writers = Writers::new();
+        let indexes: SmallVec<[_; EVENTS_MAX]> = writes.clone().map(|write| index_of(&mut writers, &write.writer)).collect();
+        varint::put(out, writers.len() as u64);
+        writers.iter().for_each(|writer| varint::put_bytes(out, writer.as_bytes()));
+        let mut base = DeltaBase::default();
+        writes.zip(&indexes).for_each(|(write, writer)| base.put(out, write, *writer));
+    })
 }
 
-/// Iterates over memtable writes and prefetches their bodies into the CPU cache.
-pub(crate) fn with_bodies_prefetched(writes: &[StoredWrite]) -> impl Iterator<Item = &StoredWrite> {
-    let mut ahead = writes.iter().map(|write| &*write.body);
-    ahead.by_ref().take(PREFETCH_DISTANCE).for_each(prefetch);
-    writes.iter().inspect(move |_| ahead.next().into_iter().for_each(prefetch))
+/// Iterates over memtable writes, and prefetches the later ones and their bodies into the CPU cache.
+pub(crate) fn prefetched<W: Borrow<StoredWrite>>(writes: &[W]) -> impl Iterator<Item = &StoredWrite> {
+    let writes = writes.iter().map(Borrow::<StoredWrite>::borrow);
+    let (mut far, mut near) = (writes.clone().skip(2 * PREFETCH_DISTANCE), writes.clone().map(|write| &*write.body));
+    near.by_ref().take(PREFETCH_DISTANCE).for_each(prefetch);
+    writes.inspect(move |_| {
+        far.next().into_iter().for_each(prefetch);
+        near.next().into_iter().for_each(prefetch);
+    })
 }
 
-fn index_of<'a>(writers: &mut Vec<&'a WriterId>, writer: &'a WriterId) -> usize {
+/// The distinct writers of a chunk.
+type Writers<'a> = SmallVec<[&'a WriterId; 4]>;
+
+fn index_of<'a>(writers: &mut Writers<'a>, writer: &'a WriterId) -> usize {
     let known = writers.iter().rposition(|known| *known == writer);
     known.unwrap_or_else(|| {
         writers.push(writer);
@@ -189,8 +207,8 @@ impl DeltaBase {
     }
 }
 
-/// Splits a journal's writes into chunks.
-pub(crate) fn split(writes: &[StoredWrite]) -> impl Iterator<Item = &[StoredWrite]> {
+/// Splits writes that are sorted by journal into chunks.
+pub(crate) fn split<W: Borrow<StoredWrite>>(writes: &[W]) -> impl Iterator<Item = &[W]> {
     let mut rest = writes;
     std::iter::from_fn(move || {
         if rest.is_empty() {
@@ -202,12 +220,12 @@ pub(crate) fn split(writes: &[StoredWrite]) -> impl Iterator<Item = &[StoredWrit
     })
 }
 
-fn chunk_length(writes: &[StoredWrite]) -> usize {
+fn chunk_length(writes: &[impl Borrow<StoredWrite>]) -> usize {
     let (mut events, mut bytes) = (0, 0);
-    for (index, write) in writes.iter().enumerate() {
+    for (index, write) in writes.iter().map(Borrow::borrow).enumerate() {
         events += write.count as usize;
         bytes += write.body.len();
-        if index > 0 && (events > EVENTS_MAX || bytes > BYTES_MAX) {
+        if index > 0 && (events > EVENTS_MAX || bytes > BYTES_MAX || write.journal != writes[0].borrow().journal) {
             return index;
         }
     }
@@ -218,6 +236,10 @@ fn chunk_length(writes: &[StoredWrite]) -> usize {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    fn encode(writes: &[StoredWrite]) -> Bytes {
+        row(&mut RowBuffer::default(), writes).1
+    }
 
     #[test]
     fn write_with_inconsistent_numbers_is_malformed() {

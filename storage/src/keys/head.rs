@@ -4,7 +4,8 @@
 use bytes::Bytes;
 use cairn_machine::{DecodeError, Head, PersistenceId};
 
-use super::{Family, KeyReader, malformed};
+use super::{Family, KeyReader, RowBuffer, malformed};
+use crate::engine::Row;
 
 /// The key of a journal's head.
 #[must_use]
@@ -33,6 +34,11 @@ pub fn encode(head: &Head) -> Bytes {
     let mut out = Vec::with_capacity(128);
     head.encode(&mut out);
     out.into()
+}
+
+/// The row of a head that is already encoded.
+pub(crate) fn row(buffer: &mut RowBuffer, persistence_id: &[u8], encoded: &[u8]) -> Row {
+    buffer.row(Family::Head, &[persistence_id], |out| out.extend_from_slice(encoded))
 }
 
 /// Decodes a value.

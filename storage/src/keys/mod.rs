@@ -26,6 +26,7 @@ pub mod meta;
 pub(crate) mod name;
 pub mod position;
 pub(crate) mod removal;
+mod row_buffer;
 pub mod snapshot;
 pub(crate) mod snapshot_chunk;
 pub(crate) mod tag;
@@ -33,6 +34,8 @@ pub(crate) mod varint;
 
 use bytes::{Buf, Bytes};
 use cairn_machine::DecodeError;
+
+pub(crate) use row_buffer::RowBuffer;
 
 /// A key's family, which is its first byte. Ordinals are persisted and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use cairn_machine::{DecodeError, JournalId, Position, SequenceNumber};
 
-use super::{Family, KeyReader, malformed};
+use super::{Family, KeyReader, RowBuffer, malformed};
 
 /// A decoded row of the tag index.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,12 +31,10 @@ pub(crate) struct Tagged {
 
 /// Encodes the rows of one tag. Keys sort by tag first.
 pub(crate) fn rows(tag: &str, events: impl Iterator<Item = Tagged>) -> impl Iterator<Item = (Bytes, Bytes)> {
-    let tag = escaped(tag);
-    events.map(move |event| (key_of_escaped(&tag, event.position), encode(event.journal, event.sequence_number)))
-}
-
-fn key_of_escaped(tag: &[u8], position: Position) -> Bytes {
-    super::key(Family::Tag, &[tag, &position.0.to_be_bytes()])
+    let (tag, mut buffer) = (escaped(tag), RowBuffer::default());
+    events.map(move |Tagged { position, journal, sequence_number }| {
+        buffer.row(Family::Tag, &[&tag, &position.0.to_be_bytes()], |out| put_value(out, journal, sequence_number))
+    })
 }
 
 fn escaped(tag: &str) -> Vec<u8> {
@@ -54,16 +52,19 @@ fn escaped(tag: &str) -> Vec<u8> {
 /// The key of a tagged event.
 #[must_use]
 pub(crate) fn key(tag: &str, position: Position) -> Bytes {
-    key_of_escaped(&escaped(tag), position)
+    super::key(Family::Tag, &[&escaped(tag), &position.0.to_be_bytes()])
 }
 
 /// The value of a tagged event.
 #[must_use]
 pub(crate) fn encode(journal: JournalId, sequence_number: SequenceNumber) -> Bytes {
     let mut out = Vec::with_capacity(16);
-    out.extend_from_slice(&journal.0.to_be_bytes());
-    out.extend_from_slice(&sequence_number.0.to_be_bytes());
+    put_value(&mut out, journal, sequence_number);
     out.into()
+}
+
+fn put_value(out: &mut Vec<u8>, journal: JournalId, sequence_number: SequenceNumber) {
+    out.extend_from_slice([journal.0, sequence_number.0].map(u64::to_be_bytes).as_flattened());
 }
 
 fn decode_value(value: &[u8]) -> Result<(JournalId, SequenceNumber), DecodeError> {

@@ -4,6 +4,7 @@
 //! that memory cannot serve, [`Loaded::load`] reads them, and only then is the batch decided. Batches are applied one at a time,
 //! so the loaded rows stay valid until the batch is applied.
 
+mod entry;
 pub(super) mod observer;
 pub(super) mod state_machine;
 
@@ -14,15 +15,15 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use cairn_machine::limits::RECENT_SAVES_MAX;
 use cairn_machine::{
-    Batch, Change, Command, Decision, Head, JournalId, Payload, PersistenceId, Reply, SaveId, SequenceNumber, ShardState,
-    SnapshotRecord, Store, StoredWrite, View, Write, WriterId, apply_batch,
+    Batch, Buffers, Change, Command, Decision, Head, JournalId, Payload, PersistenceId, Reply, SaveId, SequenceNumber,
+    ShardState, SnapshotRecord, Store, StoredWrite, View, Write, WriterId, apply_batch,
 };
 
 use super::error::StoreError;
 use super::state::State;
 use crate::engine::{KeyspaceView, Scan};
+use crate::heads::Guess;
 use crate::keys::{chunk, head, snapshot, snapshot_chunk};
-use crate::memtable::Guess;
 use crate::read_progress::ReadTracker;
 
 /// Row limit of one snapshot scan.
@@ -99,8 +100,10 @@ pub(crate) struct Plan {
     overlays: BTreeMap<JournalId, Overlay>,
     /// Journals with snapshot commands that had no snapshots before the batch.
     without_snapshots: BTreeSet<JournalId>,
-    /// Memtable slot hints for the journals of the first commands.
+    /// Slot hints for the journals of the first commands.
     guesses: Vec<Guess>,
+    /// Whether a journal whose head is not in memory does not exist.
+    has_all_heads: bool,
 }
 
 impl Loaded {
@@ -245,7 +248,7 @@ impl Plan {
 /// Lists the lookups that the state machine may need for `batch` and that neither memory nor `loaded` can serve. `guesses` belong
 /// to the first commands.
 pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: Vec<Guess>) -> Plan {
-    let mut plan = Plan::default();
+    let (mut plan, has_all_heads) = (Plan::default(), state.has_all_heads());
     let mut want = |wanted: Lookup| {
         if !loaded.has(&wanted) {
             if let Lookup::Snapshots(journal, read) = wanted {
@@ -265,6 +268,7 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: Vec<G
             None => match loaded.heads.get(persistence_id) {
                 Some(Some(head)) => head,
                 Some(None) => continue,
+                None if has_all_heads => continue,
                 None => {
                     want(Lookup::Head(persistence_id.clone()));
                     continue;
@@ -300,7 +304,7 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: Vec<G
         }
     }
     deleted.0.into_iter().for_each(|(journal, read)| want(Lookup::Snapshots(journal, read)));
-    Plan { guesses, ..plan }
+    Plan { guesses, has_all_heads, ..plan }
 }
 
 /// For each journal, the range of snapshots that covers all deletions in a batch.
@@ -344,25 +348,28 @@ pub struct ApplyView<'a> {
     unplanned: Cell<u64>,
     /// The slot hint for the current command.
     guess: Cell<Guess>,
+    /// The memtable part of the head that changed last. A command changes its head before it appends.
+    part: u32,
 }
 
 impl<'a> ApplyView<'a> {
     pub(crate) fn new(state: &'a mut State, loaded: &'a Loaded, plan: &'a Plan, is_observed: bool) -> Self {
         let journals_before = state.shard().next_journal;
         let highest = is_observed.then(Vec::new);
-        Self { state, loaded, plan, journals_before, highest, unplanned: Cell::new(0), guess: Cell::default() }
+        Self { state, loaded, plan, journals_before, highest, unplanned: Cell::new(0), guess: Cell::default(), part: 0 }
     }
 
-    /// Calls `decide` for each command of the planned batch and applies the changes.
+    /// Calls `decide` for each command of the planned batch and applies the changes. See [`apply_batch`].
     pub(crate) fn apply(
         &mut self,
         batch: &Batch,
-        mut decide: impl FnMut(&Self, &Command) -> Result<Decision, StoreError>,
-    ) -> Result<Vec<Reply>, StoreError> {
+        replies: Option<&mut Vec<Reply>>,
+        mut decide: impl FnMut(&Self, &Command, &mut Buffers) -> Result<Decision, StoreError>,
+    ) -> Result<(), StoreError> {
         let mut guesses = self.plan.guesses.iter().copied();
-        apply_batch(self, batch, |view, command| {
+        apply_batch(self, batch, replies, |view, command, buffers| {
             view.guess.set(guesses.next().unwrap_or_default());
-            decide(view, command)
+            decide(view, command, buffers)
         })
     }
 
@@ -396,11 +403,11 @@ impl<'a> ApplyView<'a> {
             let removed_before = known.map_or(SequenceNumber(0), |known| known.removed_to);
             self.state.active.remove(head.journal, removed_before, head.removed_to);
         }
-        let (highest, is_new) = (head.highest, self.is_new(head.journal));
-        self.state.active.put_head(&persistence_id, self.guess.get(), head, is_new);
         if let Some(changed) = &mut self.highest {
-            changed.push((persistence_id, highest));
+            changed.push((persistence_id.clone(), head.highest));
         }
+        let is_new = self.is_new(head.journal);
+        self.part = self.state.put_head(persistence_id, self.guess.get(), head, is_new);
     }
 }
 
@@ -421,6 +428,7 @@ impl View for ApplyView<'_> {
         }
         match self.loaded.heads.get(persistence_id) {
             Some(head) => Ok(head.clone()),
+            None if self.plan.has_all_heads => Ok(None),
             None => read_head(self.unplanned_read(), persistence_id),
         }
     }
@@ -498,7 +506,9 @@ impl Store for ApplyView<'_> {
         let active = &mut self.state.active;
         match change {
             Change::Head { persistence_id, head } => self.put_head(persistence_id, head),
-            Change::Append(write) => active.append(write).map_err(|error| StoreError::broken(error.to_string()))?,
+            Change::Append(write) => {
+                self.state.append(self.part, write).map_err(|error| StoreError::broken(error.to_string()))?
+            }
             Change::PutSnapshot(record) => active.put_snapshot(record),
             Change::DropSnapshot { journal, sequence_number } => active.drop_snapshot(journal, sequence_number),
             Change::PutChunk { journal, save_id, index, bytes } => active.put_chunk(journal, save_id, index, bytes),

@@ -4,12 +4,11 @@
 //! to another journal.
 
 pub(super) mod chunk;
-pub(super) mod head;
 pub(super) mod journal;
 
 use cairn_machine::{PersistenceId, Slice};
 
-use crate::memtable::Seeded;
+use crate::seeded::Seeded;
 use chunk::ChunkCache;
 use journal::JournalCache;
 

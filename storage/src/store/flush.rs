@@ -30,8 +30,8 @@ const STALL_POLLS_MAX: usize = 500;
 /// How long a shard waits for the node-wide flush permit. After that it flushes concurrently, so that a stuck shard cannot block
 /// the writers of another.
 pub(crate) const FLUSH_PERMIT_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Heads cached between two yields to the runtime. Each one is a CPU cache miss.
-pub(crate) const HEAD_CACHE_BATCH: usize = 512;
+/// Heads saved or evicted between two yields to the runtime. Each one is a CPU cache miss.
+pub(crate) const HEAD_BATCH: usize = 512;
 /// Under continuous writes, a memtable with deletions waits at most this multiple of the idle delay. Waiting longer avoids small
 /// flushes, each of which adds a run to compact.
 const REMOVAL_DELAYS_MAX: u32 = 10;
@@ -83,7 +83,8 @@ pub(crate) fn start(inner: &Arc<Inner>) {
     tokio::spawn(async move {
         let _guard = FailOnPanic(Weak::clone(&weak));
         loop {
-            match removals_due(&weak) {
+            let spare_expires = weak.upgrade().and_then(|inner| inner.state_mut().expire_spare());
+            match removals_due(&weak).into_iter().chain(spare_expires).min() {
                 Some(due) => drop(timeout_at(due, wake.notified()).await),
                 None => wake.notified().await,
             }
@@ -142,11 +143,9 @@ async fn work(weak: &Weak<Inner>) -> bool {
     }
     inner.drop_leftover_generation().await;
     inner.store_corruption_mark().await;
-    let frozen = inner.state().frozen.front().cloned();
-    match frozen {
-        Some(frozen) => {
-            let index = frozen.meta.applied.map(|entry| entry.index);
-            drop(frozen);
+    let frozen_to = inner.state().frozen.front().map(|frozen| frozen.meta.applied.map(|entry| entry.index));
+    match frozen_to {
+        Some(index) => {
             // Do not keep the store alive while waiting for the log.
             let durable = inner.durable.clone();
             drop(inner);
@@ -213,17 +212,12 @@ impl Inner {
     /// Flushes the oldest frozen memtable if it still ends at `index`. Returns false if the store has failed.
     pub(super) async fn flush_oldest(self: Arc<Self>, index: Option<u64>) -> bool {
         let _permit = self.flush_lock.acquire().await.expect("the semaphore is never closed");
-        let (frozen, keyspace) = {
-            let state = self.state();
-            let Some(frozen) = state.frozen.front() else { return true };
-            if frozen.meta.applied.map(|entry| entry.index) != index {
-                return true;
-            }
-            (Arc::clone(frozen), Arc::clone(&state.keyspace))
-        };
+        if self.state().frozen.front().is_none_or(|frozen| frozen.meta.applied.map(|entry| entry.index) != index) {
+            return true;
+        }
+        let (frozen, keyspace) = (self.save_heads().await, self.keyspace());
         let permit = self.node_flush_permit().await;
-        let flushed = Arc::clone(&frozen);
-        let outcome = self.blocking.run_in_background(move || write(&flushed, &*keyspace)).await;
+        let outcome = self.blocking.run_in_background(move || write(&frozen, &*keyspace)).await;
         drop(permit);
         match outcome {
             Ok(written) => {
@@ -236,10 +230,10 @@ impl Inner {
                 // Count after queuing the deletions and before dropping the memtable. Otherwise a mass deletion could briefly
                 // appear to be over.
                 self.mass_deletion().count(written.numbers_removed, Instant::now());
-                self.cache_heads(frozen).await;
-                let rest = self.state_mut().pop_flushed();
-                self.blocking.run_in_background(move || drop(rest)).await;
+                self.release_flushed().await;
                 self.flushes.fetch_add(1, Ordering::Relaxed);
+                self.flushed_rows.fetch_add(written.rows, Ordering::Relaxed);
+                self.flushed_bytes.fetch_add(written.bytes, Ordering::Relaxed);
                 let flushed = self.state().flushed;
                 self.progress.send_modify(|progress| progress.flushed = flushed);
                 true
@@ -251,15 +245,25 @@ impl Inner {
         }
     }
 
-    /// Caches the heads of a flushed memtable in small batches, so that entries can be applied in between.
-    async fn cache_heads(&self, flushed: Arc<Frozen>) {
-        let parts = &flushed.memtable.parts;
-        for start in (0..parts.len()).step_by(HEAD_CACHE_BATCH) {
-            if start > 0 {
-                tokio::task::yield_now().await;
+    /// Saves the heads of the oldest frozen memtable in small batches, so that entries can be applied in between.
+    async fn save_heads(&self) -> Arc<Frozen> {
+        loop {
+            if let Some(frozen) = self.state_mut().save_heads(HEAD_BATCH) {
+                return frozen;
             }
-            let some = parts[start..].iter().take(HEAD_CACHE_BATCH);
-            self.state_mut().cached.put_all(some.map(|(persistence_id, part)| (persistence_id, &part.head)));
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Recycles the oldest frozen memtable, and evicts the heads that it kept beyond the table's limits.
+    async fn release_flushed(&self) {
+        let flushed = self.state_mut().pop_flushed();
+        let recycled = self.blocking.run_in_background(move || Some(Arc::into_inner(flushed?)?.memtable.recycled())).await;
+        if let Some(spare) = recycled {
+            self.state_mut().keep_spare(spare);
+        }
+        while self.state_mut().evict_heads(HEAD_BATCH) {
+            tokio::task::yield_now().await;
         }
     }
 
@@ -326,6 +330,8 @@ impl Inner {
 }
 
 struct Written {
+    rows: u64,
+    bytes: u64,
     removals: Vec<(cairn_machine::JournalId, crate::memtable::Removal)>,
     rows_removed: u64,
     numbers_removed: u64,
@@ -335,7 +341,11 @@ struct Written {
 fn write(frozen: &Frozen, keyspace: &dyn crate::engine::Keyspace) -> Result<Written, StoreError> {
     let run = Run::new(frozen, keyspace)?;
     let rows_removed = run.rows_removed(keyspace);
-    keyspace.ingest(&mut run.rows())?;
+    let (mut rows, mut bytes) = (0, 0);
+    keyspace.ingest(&mut run.rows().inspect(|(key, value)| {
+        rows += 1;
+        bytes += (key.len() + value.as_ref().map_or(0, |value| value.len())) as u64;
+    }))?;
     let (numbers_removed, next_position) = (frozen.memtable.numbers_removed, frozen.meta.shard.next_position);
-    Ok(Written { removals: run.removals(), rows_removed, numbers_removed, next_position })
+    Ok(Written { rows, bytes, removals: run.removals(), rows_removed, numbers_removed, next_position })
 }

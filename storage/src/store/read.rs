@@ -116,8 +116,9 @@ impl Inner {
     pub(crate) async fn head(&self, persistence_id: &PersistenceId) -> Result<Option<Head>, StoreError> {
         let keyspace = {
             let state = self.state();
-            if let Some(head) = state.head(persistence_id) {
-                return Ok(Some(head.clone()));
+            let head = state.head(persistence_id);
+            if head.is_some() || state.has_all_heads() {
+                return Ok(head.cloned());
             }
             Arc::clone(&state.keyspace)
         };

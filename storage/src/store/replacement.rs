@@ -99,7 +99,7 @@ impl Replacement {
         batch: Option<&Batch>,
         membership: Option<MembershipChange>,
     ) -> Result<(), CheckpointError> {
-        self.copy.apply(entry, batch, membership).await?;
+        self.copy.apply_without_replies(entry, batch, membership).await?;
         if !self.copy.inner.state().frozen.is_empty() {
             stall_for_compaction(&self.copy.inner).await;
             self.flush().await?;

@@ -15,7 +15,8 @@ pub struct StoreSettings {
     /// The maximum memtable size in bytes, including rejected commands. Random jitter flushes each memtable up to 25% earlier. Up
     /// to three memtables are in memory.
     pub memtable_bytes_max: usize,
-    /// The number of journal heads cached after a flush or a lookup, so that active journals need no engine read.
+    /// The number of journal heads kept in memory, so that active journals need no engine read. Heads with unflushed changes stay
+    /// beyond it, and then count toward the size of their memtable.
     pub cached_heads_max: usize,
     /// The size in bytes of the chunk cache for reads by position. It is used only while flushed data is being read.
     pub chunk_cache_bytes_max: usize,

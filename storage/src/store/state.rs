@@ -1,9 +1,10 @@
-//! The in-memory state of a shard's store. Lookups search the memtables from newest to oldest, then the engine.
+//! The in-memory state of a shard's store. Lookups search the head table or the memtables, newest first, and then the engine.
 //!
 //! Invariants
-//! - Anything not in a memtable is in the engine. A memtable is dropped only after its ingestion has returned.
-//! - A cached head equals the engine's unless a memtable has a newer one, because a memtable's heads are cached before it is
-//!   dropped.
+//! - Anything not in memory is in the engine. A memtable is dropped, and its heads become clean, only after its ingestion has
+//!   returned.
+//! - The head table holds only current heads. Before one changes, a frozen memtable that still needs it gets a copy.
+//! - A frozen memtable is shared with the flush only once it has all its heads.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
@@ -11,21 +12,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_machine::{Head, JournalId, PersistenceId, Position, SaveId, SequenceNumber, ShardState, SnapshotRecord, StoredWrite};
+use cairn_machine::{
+    DecodeError, Head, JournalId, PersistenceId, Position, SaveId, SequenceNumber, ShardState, SnapshotRecord, StoredWrite,
+    prefetch,
+};
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::StoreSettings;
 use super::cache::Caches;
-use super::cache::head::HeadCache;
 use crate::engine::Keyspace;
 use crate::entry::EntryId;
+use crate::heads::{Guess, HeadTable, PartId};
 use crate::keys::meta::{Membership, Meta};
-use crate::memtable::{Guess, Memtable, Seeded};
+use crate::memtable::{Arena, Chain, Memtable};
+use crate::seeded::Seeded;
 
 /// The maximum number of frozen memtables. Apply waits if it needs to freeze another.
 const FROZEN_MAX: usize = 2;
+/// How long a flushed memtable's arrays are kept for reuse. A load that fills memtables more slowly gains nothing from them.
+const SPARE_LIFETIME: Duration = Duration::from_secs(10);
 
-/// An immutable memtable waiting to be flushed, with the metadata as of its last entry.
+/// A memtable waiting to be flushed, with the metadata as of its last entry.
 #[derive(Debug)]
 pub(crate) struct Frozen {
     pub(crate) memtable: Memtable,
@@ -44,7 +52,9 @@ pub(crate) struct State {
     random: u64,
     /// Oldest first.
     pub(crate) frozen: VecDeque<Arc<Frozen>>,
-    pub(crate) cached: HeadCache,
+    /// A recycled memtable, and when to free it. It takes the place of a frozen one in the memory budget.
+    spare: Option<(Memtable, Instant)>,
+    pub(crate) heads: HeadTable,
     pub(crate) meta: Meta,
     pub(crate) flushed: Option<EntryId>,
     /// The times of the active memtable's first deletion and of the last entry applied since.
@@ -56,8 +66,21 @@ impl State {
         let (seed, flushed) = (Seeded(settings.hash_seed), meta.applied);
         let caches = Arc::new(Caches::new(seed, settings.chunk_cache_bytes_max));
         let active = Memtable::new(seed);
-        let (frozen, cached) = (VecDeque::new(), HeadCache::new(seed, settings.cached_heads_max));
-        Self { keyspace, generation, caches, seed, active, random: seed.0, frozen, cached, meta, flushed, removals: None }
+        let (frozen, heads) = (VecDeque::new(), HeadTable::new(seed, settings.cached_heads_max));
+        Self {
+            keyspace,
+            generation,
+            caches,
+            seed,
+            active,
+            random: seed.0,
+            frozen,
+            spare: None,
+            heads,
+            meta,
+            flushed,
+            removals: None,
+        }
     }
 
     /// The last entry that is flushed or frozen.
@@ -83,33 +106,116 @@ impl State {
         self.frozen.iter().map(|frozen| &frozen.memtable).chain(std::iter::once(&self.active)).rev()
     }
 
-    /// Prefetches the CPU cache lines for the journals with these [hashes](Seeded::hashes). Returns a slot hint into the active
-    /// memtable for each.
-    pub(crate) fn prefetch(&mut self, hashes: &[u64]) -> Vec<Guess> {
-        self.cached.prefetch(hashes);
-        self.active.prefetch(hashes)
+    /// Prefetches the CPU cache lines for the journals with these [hashes](Seeded::hashes), and returns a guess for each.
+    pub(crate) fn prefetch(&self, hashes: &[u64]) -> Vec<Guess> {
+        let guesses = self.heads.prefetch(hashes);
+        let parts = guesses.iter().filter_map(|guess| self.heads.guessed(*guess)).map(|slot| slot.part);
+        parts
+            .filter(|part| part.memtable == self.active.number)
+            .for_each(|part| prefetch(&self.active.parts[part.index as usize]));
+        guesses
     }
 
     /// A journal's head, if it is in memory.
     pub(crate) fn head(&self, persistence_id: &PersistenceId) -> Option<&Head> {
-        let changed = self.memtables().find_map(|memtable| memtable.parts.get(persistence_id));
-        changed.map(|part| &part.head).or_else(|| self.cached.get(persistence_id))
+        self.head_with_hint(persistence_id, Guess::default())
     }
 
     /// Like [`Self::head`], but faster if the hint is right.
     pub(crate) fn head_with_hint(&self, persistence_id: &PersistenceId, guess: Guess) -> Option<&Head> {
-        let guessed = self.active.guessed(persistence_id, guess);
-        guessed.map(|slot| &self.active.parts[slot].head).or_else(|| self.head(persistence_id))
+        Some(&self.heads[self.heads.find(persistence_id, guess)?].head)
+    }
+
+    /// Whether every head is in memory, so that a journal without one does not exist. Journal ids are dense. A full table makes
+    /// no such claim, so that a small limit forces lookups.
+    pub(crate) fn has_all_heads(&self) -> bool {
+        !self.heads.is_full() && self.heads.len() as u64 + 1 == self.shard().next_journal.0
+    }
+
+    /// The journals that changed since the last flush, in no order.
+    pub(crate) fn changed_journals(&self) -> impl Iterator<Item = (&PersistenceId, &Head)> {
+        let dirty_from = self.dirty_from();
+        let first_parts =
+            self.memtables().flat_map(|memtable| &memtable.parts).filter(move |part| part.earlier.memtable < dirty_from);
+        first_parts.map(|part| &self.heads[part.slot]).map(|slot| (&slot.persistence_id, &slot.head))
+    }
+
+    /// Sets a head, and returns the index of its part in the active memtable. `is_new` is whether this creates the journal.
+    pub(crate) fn put_head(&mut self, persistence_id: PersistenceId, guess: Guess, head: Head, is_new: bool) -> u32 {
+        let id = self.heads.find(&persistence_id, guess).unwrap_or_else(|| self.heads.insert(persistence_id, head.clone()));
+        let slot = &self.heads[id];
+        let mut part = slot.part;
+        if part.memtable != self.active.number {
+            let needs_it =
+                |frozen: &&mut Arc<Frozen>| frozen.memtable.number == part.memtable && !frozen.memtable.has_saved(part);
+            if let Some(frozen) = self.frozen.iter_mut().find(needs_it) {
+                unshared(frozen).save_head(slot);
+            }
+            part = self.active.add_part(id, slot, &head, is_new);
+        }
+        self.heads.update(id, head, part);
+        part.index
+    }
+
+    /// Appends a write to the part that [`Self::put_head`] returned for its journal.
+    ///
+    /// # Errors
+    /// If the body is malformed.
+    pub(crate) fn append(&mut self, part: u32, write: StoredWrite) -> Result<(), DecodeError> {
+        let slot = &self.heads[self.active.parts[part as usize].slot];
+        assert_eq!(slot.head.journal, write.journal, "a write's head is changed just before it is appended");
+        self.active.append(part, &slot.persistence_id, write)
+    }
+
+    /// Adds a head that was read from the engine, unless its journal has changed since.
+    pub(crate) fn cache_head(&mut self, persistence_id: &PersistenceId, head: &Head) {
+        if self.head(persistence_id).is_none() {
+            self.heads.insert(persistence_id.clone(), head.clone());
+        }
+    }
+
+    /// Evicts up to `count_max` clean heads. Returns whether another call may evict more.
+    pub(crate) fn evict_heads(&mut self, count_max: usize) -> bool {
+        self.heads.evict(self.dirty_from(), count_max)
+    }
+
+    /// Saves up to `count` more heads of the oldest frozen memtable. Returns it once it has them all.
+    pub(crate) fn save_heads(&mut self, count: usize) -> Option<Arc<Frozen>> {
+        let frozen = self.frozen.front_mut().expect("a memtable is frozen");
+        if !frozen.memtable.has_saved_all() {
+            unshared(frozen).save_heads(&self.heads, count);
+        }
+        frozen.memtable.has_saved_all().then(|| Arc::clone(frozen))
+    }
+
+    /// The number of the oldest memtable.
+    fn dirty_from(&self) -> u64 {
+        self.active.number - self.frozen.len() as u64
+    }
+
+    /// A journal's writes in each memtable that has a part of it, oldest first.
+    pub(crate) fn chains(&self, journal: JournalId) -> impl DoubleEndedIterator<Item = (&Arena, Chain)> {
+        let mut next = self.heads.of_journal(journal).map_or_else(PartId::default, |slot| slot.part);
+        let mut chains = SmallVec::<[_; FROZEN_MAX + 1]>::new();
+        for memtable in self.memtables() {
+            if memtable.number == next.memtable {
+                let part = &memtable.parts[next.index as usize];
+                chains.push((&memtable.arena, part.writes));
+                next = part.earlier;
+            }
+        }
+        chains.into_iter().rev()
     }
 
     /// The write that starts at `first`, if it is in memory.
     pub(crate) fn write_at(&self, journal: JournalId, first: SequenceNumber) -> Option<&StoredWrite> {
-        self.memtables().find_map(|memtable| memtable.write_at(journal, first))
+        self.chains(journal)
+            .find_map(|(arena, chain)| arena.backward_from(chain, first).next().filter(|write| write.first == first))
     }
 
     /// The journal's highest sequence number before its first write in memory. Everything up to it is in the engine.
     pub(crate) fn previous(&self, journal: JournalId) -> Option<SequenceNumber> {
-        self.memtables().rev().find_map(|memtable| memtable.previous(journal))
+        self.chains(journal).find_map(|(arena, chain)| arena.oldest(chain)).map(|write| write.previous)
     }
 
     /// The first position in memory. All earlier ones are in the engine.
@@ -131,9 +237,9 @@ impl State {
         })
     }
 
-    /// The persistence id and head of a journal that changed since the last flush.
+    /// The persistence id and head of a journal, if its head is in memory.
     pub(crate) fn journal(&self, journal: JournalId) -> Option<(&PersistenceId, &Head)> {
-        self.memtables().find_map(|memtable| memtable.journal(journal))
+        self.heads.of_journal(journal).map(|slot| (&slot.persistence_id, &slot.head))
     }
 
     /// The bytes that count toward flushing, over all memtables.
@@ -184,47 +290,36 @@ impl State {
     pub(crate) fn freeze(&mut self) {
         self.removals = None;
         self.random = self.seed.hash_one(self.random.to_be_bytes());
-        let successor = self.active.successor();
+        let successor = self.active.freeze(self.spare.take().map(|(spare, _)| spare));
         let memtable = std::mem::replace(&mut self.active, successor);
         self.frozen.push_back(Arc::new(Frozen { memtable, meta: self.meta.clone() }));
     }
 
-    /// Removes the oldest frozen memtable once it is flushed and its heads are cached. Returns it, so that the caller can drop it
-    /// off the hot path.
+    /// Removes the oldest frozen memtable once it is flushed. Returns it, so that the caller can recycle it off the hot path.
     pub(crate) fn pop_flushed(&mut self) -> Option<Arc<Frozen>> {
         self.frozen.pop_front().inspect(|frozen| self.flushed = frozen.meta.applied)
     }
+
+    /// Keeps a recycled memtable for the next freeze, if there is room for it.
+    pub(crate) fn keep_spare(&mut self, spare: Memtable) {
+        self.spare = self.may_freeze().then(|| (spare, Instant::now() + SPARE_LIFETIME));
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_spare(&self) -> bool {
+        self.spare.is_some()
+    }
+
+    /// Frees the spare memtable if its time is over. Otherwise returns when that is.
+    pub(crate) fn expire_spare(&mut self) -> Option<Instant> {
+        self.spare.take_if(|(_, until)| *until <= Instant::now());
+        self.spare.as_ref().map(|(_, until)| *until)
+    }
+}
+
+fn unshared(frozen: &mut Arc<Frozen>) -> &mut Memtable {
+    &mut Arc::get_mut(frozen).expect("a memtable is shared only once it has all its heads").memtable
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::engine::Engine;
-    use crate::memory_engine::{MemoryDisk, MemoryEngine};
-
-    #[test]
-    fn replicas_rarely_flush_at_the_same_entry() {
-        const BYTES_MAX: usize = 1_000;
-        let full_at = |seed| {
-            let keyspace = MemoryEngine::open(MemoryDisk::new()).open("t").expect("opens");
-            let mut state = State::new(
-                keyspace,
-                1,
-                Meta::default(),
-                &StoreSettings { hash_seed: seed, cached_heads_max: 1, ..StoreSettings::default() },
-            );
-            let is_full = move |_: &usize| {
-                state.active.bytes += 1;
-                if state.has_capacity(BYTES_MAX) {
-                    return false;
-                }
-                assert!((BYTES_MAX * 3 / 4..=BYTES_MAX).contains(&state.active.bytes), "{}", state.active.bytes);
-                state.freeze();
-                true
-            };
-            (0..100 * BYTES_MAX).filter(is_full).collect::<Vec<_>>()
-        };
-        let (one, other) = (full_at(1), full_at(2));
-        assert!(one.iter().filter(|entry| other.contains(entry)).count() < 5, "{one:?} and {other:?}");
-    }
-}
+mod tests;

@@ -7,7 +7,7 @@ use cairn_machine::{PersistenceId, Position, SequenceNumber};
 use tokio::sync::watch;
 
 use super::error::StoreError;
-use crate::memtable::Seeded;
+use crate::seeded::Seeded;
 
 /// The subscribers of one shard.
 pub(crate) struct Subscribers {

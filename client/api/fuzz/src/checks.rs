@@ -100,7 +100,7 @@ fn assert_same_write(write: &Write, expected: &generated::WriteRequest) {
     assert_eq!(write.after.map(|after| after.0.cast_signed()), expected.after);
     // Compared in the stored encoding, in which tags are a set.
     let stored = |wire| AtomicWrite::new(&reference::events(wire)?).ok();
-    assert_eq!(Some(&write.atomic_writes), expected.atomic_writes.iter().map(stored).collect::<Option<Vec<_>>>().as_ref());
+    assert_eq!(Some(write.atomic_writes.to_vec()), expected.atomic_writes.iter().map(stored).collect());
 }
 
 pub fn pipeline_response(bytes: &Bytes) {

@@ -100,33 +100,61 @@ fn count(mut message: &[u8], tag: u32) -> Result<usize, Invalid> {
 /// # Errors
 /// [`Invalid`] if the message is malformed, or has too many events or tags.
 pub fn take_events(atomic_write: &Bytes) -> Result<Vec<Event>, Invalid> {
-    // Count before decoding, so that the limit bounds the work.
-    let count = count(atomic_write, EVENTS)?;
-    check_size("events of an atomic write", count, ATOMIC_WRITE_EVENTS_MAX)?;
-    let mut events = Vec::with_capacity(count);
-    let mut rest = &atomic_write[..];
-    while !rest.is_empty() {
-        match field(&mut rest)? {
-            Field::Bytes(EVENTS, fields) => {
-                let mut event = Event::default();
-                take_event(&mut event, atomic_write, fields)?;
-                events.push(event);
-            }
-            Field::Number(EVENTS, _) | Field::Other(EVENTS) => return Err(MALFORMED),
-            Field::Number(..) | Field::Bytes(..) | Field::Other(_) => {}
-        }
-    }
-    Ok(events)
+    let mut decoder = EventDecoder::default();
+    decoder.decode(atomic_write)?;
+    Ok(decoder.events)
 }
 
-/// Decodes an event from `fields`, which must be a subslice of `message`. The payloads share memory with `message`.
-pub(crate) fn take_event(event: &mut Event, message: &Bytes, fields: &[u8]) -> Result<(), Invalid> {
+/// Decodes atomic writes one after the other, and reuses their events and strings.
+#[derive(Debug, Default)]
+pub(crate) struct EventDecoder {
+    events: Vec<Event>,
+    spare_tags: Vec<String>,
+}
+
+impl EventDecoder {
+    /// See [`take_events`].
+    pub(crate) fn decode(&mut self, atomic_write: &Bytes) -> Result<&[Event], Invalid> {
+        // Count before decoding, so that the limit bounds the work.
+        let count = count(atomic_write, EVENTS)?;
+        check_size("events of an atomic write", count, ATOMIC_WRITE_EVENTS_MAX)?;
+        self.events.resize_with(count, Event::default);
+        let (mut events, mut rest) = (self.events.iter_mut(), &atomic_write[..]);
+        while !rest.is_empty() {
+            match field(&mut rest)? {
+                Field::Bytes(EVENTS, fields) => {
+                    let event = events.next().expect("they were counted");
+                    clear(event, &mut self.spare_tags);
+                    take_event(event, &mut self.spare_tags, atomic_write, fields)?;
+                }
+                Field::Number(EVENTS, _) | Field::Other(EVENTS) => return Err(MALFORMED),
+                Field::Number(..) | Field::Bytes(..) | Field::Other(_) => {}
+            }
+        }
+        Ok(&self.events)
+    }
+}
+
+/// Resets an event to the default, but keeps the memory of its strings.
+fn clear(event: &mut Event, spare_tags: &mut Vec<String>) {
+    let Event { sequence_number, payload: Payload { serializer_id, manifest, bytes }, adapter_manifest, metadata, tags } = event;
+    (*sequence_number, *serializer_id, *bytes, *metadata) = Default::default();
+    manifest.clear();
+    adapter_manifest.clear();
+    spare_tags.append(tags);
+}
+
+/// Decodes an event from `fields`, which must be a subslice of `message`. The payloads share memory with `message`, and the tags
+/// overwrite spare strings while there are any.
+pub(crate) fn take_event(event: &mut Event, spare_tags: &mut Vec<String>, message: &Bytes, fields: &[u8]) -> Result<(), Invalid> {
     let mut rest = fields;
     while !rest.is_empty() {
         match field(&mut rest)? {
             Field::Number(SEQUENCE_NUMBER, number) => event.sequence_number = sequence_number("sequence_number", number)?,
             Field::Bytes(PAYLOAD, payload) => take_payload(&mut event.payload, message, payload)?,
-            Field::Bytes(ADAPTER_MANIFEST, manifest) => event.adapter_manifest = text("adapter_manifest", manifest)?,
+            Field::Bytes(ADAPTER_MANIFEST, manifest) => {
+                text("adapter_manifest", manifest)?.clone_into(&mut event.adapter_manifest)
+            }
             Field::Bytes(METADATA, metadata) => take_payload(event.metadata.get_or_insert_default(), message, metadata)?,
             // Count the excess tags for the error, without storing them.
             Field::Bytes(TAG, _) if event.tags.len() == TAGS_MAX => {
@@ -134,7 +162,11 @@ pub(crate) fn take_event(event: &mut Event, message: &Bytes, fields: &[u8]) -> R
             }
             // In a subscription's filter, the empty tag means "all events".
             Field::Bytes(TAG, []) => return Err(Invalid::Field { field: "tags", reason: "a tag is empty" }),
-            Field::Bytes(TAG, tag) => event.tags.push(text("tags", tag)?),
+            Field::Bytes(TAG, tag) => {
+                let mut string = spare_tags.pop().unwrap_or_default();
+                text("tags", tag)?.clone_into(&mut string);
+                event.tags.push(string);
+            }
             Field::Number(PAYLOAD..=TAG, _) | Field::Bytes(SEQUENCE_NUMBER, _) | Field::Other(SEQUENCE_NUMBER..=TAG) => {
                 return Err(MALFORMED);
             }
@@ -151,7 +183,7 @@ fn take_payload(payload: &mut Payload, message: &Bytes, fields: &[u8]) -> Result
         match field(&mut rest)? {
             // Truncates like generated code.
             Field::Number(SERIALIZER, id) => payload.serializer_id = id as i32,
-            Field::Bytes(MANIFEST, manifest) => payload.manifest = text("manifest", manifest)?,
+            Field::Bytes(MANIFEST, manifest) => text("manifest", manifest)?.clone_into(&mut payload.manifest),
             Field::Bytes(DATA, data) => payload.bytes = message.slice_ref(data),
             Field::Number(MANIFEST | DATA, _) | Field::Bytes(SERIALIZER, _) | Field::Other(SERIALIZER..=DATA) => {
                 return Err(MALFORMED);
@@ -162,9 +194,8 @@ fn take_payload(payload: &mut Payload, message: &Bytes, fields: &[u8]) -> Result
     Ok(())
 }
 
-fn text(field: &'static str, bytes: &[u8]) -> Result<String, Invalid> {
-    let text = std::str::from_utf8(bytes).map_err(|_| Invalid::Field { field, reason: "not UTF-8" })?;
-    Ok(text.to_owned())
+fn text<'a>(field: &'static str, bytes: &'a [u8]) -> Result<&'a str, Invalid> {
+    std::str::from_utf8(bytes).map_err(|_| Invalid::Field { field, reason: "not UTF-8" })
 }
 
 pub(crate) fn put_event(out: &mut impl Sink, event: &Event) {

@@ -114,7 +114,7 @@ pub(crate) fn merge_stored(stored: &mut Stored, message: &Bytes, mut fields: &[u
 #[inline]
 fn take_field(stored: &mut Stored, message: &Bytes, field: Field<'_>) -> Result<(), Invalid> {
     match field {
-        Field::Bytes(EVENT, event) => take_event(&mut stored.event, message, event)?,
+        Field::Bytes(EVENT, event) => take_event(&mut stored.event, &mut Vec::new(), message, event)?,
         Field::Number(POSITION, number) => stored.position = position("position", number)?,
         Field::Number(TIMESTAMP, number) => stored.timestamp = Timestamp(number),
         Field::Bytes(WRITER, writer) => stored.writer = writer_id(writer)?,

@@ -136,7 +136,7 @@ fn write_count_and_size_are_limited() {
         Write::try_from(write(atomic_writes.collect()))
     };
     check("atomic", WRITE_ATOMIC_WRITES_MAX, of_count);
-    assert_eq!(of_count(0).unwrap().atomic_writes, [], "a check");
+    assert_eq!(of_count(0).unwrap().atomic_writes[..], [], "a check");
 
     let of_payloads = |first: usize, second: usize| {
         let atomic_write = |number, len| v1::AtomicWrite {

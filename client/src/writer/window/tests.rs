@@ -173,7 +173,7 @@ impl World {
             writer: writer(request.epoch),
             epoch: Some(WriterEpoch(request.epoch)),
             after: Some(SequenceNumber(request.first.0 - 1)),
-            atomic_writes: vec![AtomicWrite::new(&events).unwrap()],
+            atomic_writes: [AtomicWrite::new(&events).unwrap()].into(),
         };
         let replies = self.store.apply(&Batch { moment: Timestamp(2), commands: vec![Command::Write(write)] });
         match replies.into_iter().next() {

@@ -60,7 +60,7 @@ impl ShardRestore {
             return Err(self.damaged(format!("entry {id} cannot follow entry {applied}")));
         }
         let batch = batch_of(record).map_err(|reason| self.damaged(format!("entry {id}: {reason}")))?;
-        self.store.apply(id, batch.as_ref(), None).await?;
+        self.store.apply_without_replies(id, batch.as_ref(), None).await?;
         Ok(())
     }
 
@@ -103,7 +103,7 @@ impl ShardRestore {
                 Command::Claim(Claim { persistence_id, writer: writer.clone(), epoch_read: head.epoch })
             };
             let batch = Batch { moment, commands: page.journals.into_iter().map(claim).collect() };
-            self.store.apply(entry, Some(&batch), None).await?;
+            self.store.apply_without_replies(entry, Some(&batch), None).await?;
             entry.index += 1;
             journals += batch.commands.len() as u64;
             claimed(batch.commands.len() as u64);

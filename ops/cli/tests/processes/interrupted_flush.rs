@@ -38,7 +38,13 @@ fn batch(index: u64) -> Batch {
         let payload = Payload { bytes: vec![7; 10_usize << (3 * journal)].into(), ..Payload::default() };
         let event = Event { sequence_number: SequenceNumber(index), payload, tags: vec![TAG.to_owned()], ..Event::default() };
         let atomic_writes = vec![AtomicWrite::new(&[event]).expect("within the limits")];
-        Command::Write(Write { persistence_id: name(journal), writer: writer.clone(), epoch: None, after: None, atomic_writes })
+        Command::Write(Write {
+            persistence_id: name(journal),
+            writer: writer.clone(),
+            epoch: None,
+            after: None,
+            atomic_writes: atomic_writes.into(),
+        })
     };
     let (persistence_id, to) = (name(JOURNALS - 1), SequenceNumber(index - 1));
     let delete = DeleteTo { persistence_id, to, permanent: true, writer: WriterId::default(), epoch: None };

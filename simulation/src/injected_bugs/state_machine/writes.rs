@@ -93,7 +93,8 @@ pub(super) fn apply_twice(view: &ApplyView<'_>, write: &Write, moment: Timestamp
         }
         atomic_writes.push(encoded(&events)?);
     }
-    let again = decide_as_owner(view, &Write { after: None, epoch: None, atomic_writes, ..write.clone() }, moment)?;
+    let again =
+        decide_as_owner(view, &Write { after: None, epoch: None, atomic_writes: atomic_writes.into(), ..write.clone() }, moment)?;
     Ok(Decision { changes: again.changes, ..decided })
 }
 

@@ -50,7 +50,7 @@ pub fn write(journal: u64, number: u64) -> Write {
         writer: writer(),
         epoch: (number > 1).then_some(WriterEpoch(1)),
         after: Some(SequenceNumber(number - 1)),
-        atomic_writes: vec![AtomicWrite::new(&[event(number)]).expect("within the limits")],
+        atomic_writes: [AtomicWrite::new(&[event(number)]).expect("within the limits")].into(),
     }
 }
 

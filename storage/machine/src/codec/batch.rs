@@ -11,8 +11,8 @@ use super::record::{payload, put_payload};
 use super::wire::{BufferedSink, Length, Reader, Sink, bytes_field, option, signed, varint};
 use crate::batch::{Batch, STATE_MACHINE_VERSION};
 use crate::command::{
-    AbortUpload, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData,
-    Write,
+    AbortUpload, AtomicWrites, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk,
+    SnapshotData, Write,
 };
 use crate::event::AtomicWrite;
 use crate::ids::{SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
@@ -213,7 +213,7 @@ fn write(reader: &mut Reader<'_>) -> Result<Write, DecodeError> {
     let (writer, epoch) = writer(reader)?;
     let after = reader.option(Reader::sequence_number)?;
     let count = reader.count()?;
-    let mut atomic_writes = Vec::with_capacity(count.min(reader.remaining() / ATOMIC_WRITE_BYTES_MIN));
+    let mut atomic_writes = AtomicWrites::with_capacity(count.min(reader.remaining() / ATOMIC_WRITE_BYTES_MIN));
     for _ in 0..count {
         atomic_writes.push(atomic_write(reader)?);
     }

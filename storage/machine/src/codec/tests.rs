@@ -102,7 +102,7 @@ fn save_snapshot() -> impl Strategy<Value = SaveSnapshot> {
 fn command() -> impl Strategy<Value = Command> {
     let write = (sender(), option::of(sequence_number()), vec(atomic_write(), 0..4)).prop_map(
         |((persistence_id, writer, epoch), after, atomic_writes)| {
-            Command::Write(Write { persistence_id, writer, epoch, after, atomic_writes })
+            Command::Write(Write { persistence_id, writer, epoch, after, atomic_writes: atomic_writes.into() })
         },
     );
     let claim = (persistence_id(), writer(), any_u64()).prop_map(|(persistence_id, writer, epoch_read)| {

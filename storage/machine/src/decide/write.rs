@@ -7,7 +7,7 @@
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::fencing::{WriterStatus, conflict, fence_write, supersede};
-use super::{head_or_new, unchanged};
+use super::{Buffers, head_or_new, unchanged};
 use crate::change::{Change, Decision, Head, LastWrite, StoredWrite};
 use crate::command::Write;
 use crate::event::AtomicWrite;
@@ -17,16 +17,17 @@ use crate::reply::{Refusal, Reply, WriteOutcome, WriteReply};
 use crate::view::View;
 
 /// Decides each atomic write of the command in order.
-pub(super) fn decide<V: View>(view: &V, write: &Write, moment: Timestamp) -> Result<Decision, V::Error> {
+pub(super) fn decide<V: View>(view: &V, write: &Write, moment: Timestamp, buffers: &mut Buffers) -> Result<Decision, V::Error> {
     let head = head_or_new(view, &write.persistence_id)?;
     if write.atomic_writes.is_empty() {
         let reply = WriteReply { highest: head.highest, check: check(&head, write).err(), outcomes: Vec::new() };
         return Ok(unchanged(Reply::Write(reply)));
     }
     let next_position = view.shard().next_position;
-    let changes = Vec::with_capacity(1 + write.atomic_writes.len());
+    let Buffers { mut changes, mut outcomes } = std::mem::take(buffers);
+    changes.reserve_exact(1 + write.atomic_writes.len());
+    outcomes.reserve_exact(write.atomic_writes.len());
     let mut attempt = Attempt { view, write, moment, head, next_position, changes, refused: false };
-    let mut outcomes = Vec::with_capacity(write.atomic_writes.len());
     for atomic_write in &write.atomic_writes {
         outcomes.push(attempt.outcome(atomic_write)?);
     }
@@ -124,7 +125,8 @@ impl<V: View> Attempt<'_, V> {
             count: atomic_write.count,
             position,
             timestamp,
-            writer: self.write.writer.clone(),
+            // Equal to the command's, but a long id is then stored once for all writes.
+            writer: self.head.writer.clone(),
             body: atomic_write.body.clone(),
         }));
         WriteOutcome::Stored { previous, position, timestamp }
@@ -133,7 +135,7 @@ impl<V: View> Attempt<'_, V> {
     fn finish(mut self, outcomes: Vec<WriteOutcome>) -> Decision {
         let reply = Reply::Write(WriteReply { highest: self.head.highest, check: None, outcomes });
         let Some(Change::Append(last)) = self.changes.last() else {
-            return unchanged(reply);
+            return Decision { reply, changes: self.changes };
         };
         self.head.last_write = Some(LastWrite {
             first: last.first,

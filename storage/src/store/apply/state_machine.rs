@@ -1,6 +1,6 @@
 //! The state machine as an injectable component, so that tests can substitute a faulty one and check that it is caught.
 
-use cairn_machine::{Command, Decision, Timestamp};
+use cairn_machine::{Buffers, Command, Decision, Timestamp};
 
 use crate::store::{ApplyView, StoreError};
 
@@ -11,6 +11,20 @@ pub trait StateMachine: Send + Sync + 'static {
     /// # Errors
     /// Only errors returned by `view`.
     fn decide(&self, view: &ApplyView<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError>;
+
+    /// Like [`Self::decide`], but may build the decision in `buffers` instead of allocating.
+    ///
+    /// # Errors
+    /// Only errors returned by `view`.
+    fn decide_into(
+        &self,
+        view: &ApplyView<'_>,
+        command: &Command,
+        moment: Timestamp,
+        _: &mut Buffers,
+    ) -> Result<Decision, StoreError> {
+        self.decide(view, command, moment)
+    }
 }
 
 /// The production state machine.
@@ -20,5 +34,15 @@ pub struct CairnStateMachine;
 impl StateMachine for CairnStateMachine {
     fn decide(&self, view: &ApplyView<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
         cairn_machine::decide(view, command, moment)
+    }
+
+    fn decide_into(
+        &self,
+        view: &ApplyView<'_>,
+        command: &Command,
+        moment: Timestamp,
+        buffers: &mut Buffers,
+    ) -> Result<Decision, StoreError> {
+        cairn_machine::decide_into(view, command, moment, buffers)
     }
 }

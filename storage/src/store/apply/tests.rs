@@ -5,8 +5,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::memory_engine::MemoryDisk;
-use crate::memtable::Seeded;
-use crate::store::tests::harness::{Backend, Harness, event, id, save, small, write, writer};
+use crate::store::tests::harness::{Backend, Harness, event, id, save, small, uncached, write, writer};
 
 /// A save with near-maximum metadata.
 fn large_save(number: u64) -> Command {
@@ -41,26 +40,6 @@ fn load(harness: &Harness, batch: &Batch) -> Result<Loaded, StoreError> {
     let inner = &harness.store().inner;
     let plan = plan(&inner.state(), &Loaded::default(), batch, Vec::new());
     Loaded::default().load(&*inner.keyspace(), plan, &inner.lookups)
-}
-
-#[tokio::test]
-async fn wrong_slot_hint_never_returns_another_journals_head() {
-    let mut harness = Harness::new(Backend::memory(), small(64 << 20)).await;
-    let saves = |names: &[&str]| -> Vec<Command> {
-        let data = || SnapshotData::Inline(Bytes::from_static(b"state"));
-        names.iter().zip(1..).map(|(name, save_id)| save(name, 1, save_id, 0, data())).collect()
-    };
-    harness.apply(saves(&["cached"])).await;
-    harness.flush().await;
-    harness.apply(saves(&["a", "b"])).await;
-    let names = ["a", "b", "cached", "new"];
-    let mut state = harness.store().inner.state_mut();
-    let hashes = Seeded(harness.store().inner.settings.hash_seed).hashes(names.map(id).iter());
-    for guess in state.prefetch(&hashes) {
-        let found = names.map(|name| state.head_with_hint(&id(name), guess));
-        assert_eq!(found, names.map(|name| state.head(&id(name))), "{guess:?}");
-        assert_eq!(found.map(|head| head.is_some()), [true, true, true, false]);
-    }
 }
 
 #[tokio::test]
@@ -241,7 +220,7 @@ async fn only_first_chunk_of_possibly_old_save_needs_lookup() {
 
 #[tokio::test]
 async fn each_apply_lookup_counts_as_disk_progress() {
-    let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
+    let mut harness = Harness::new(Backend::memory(), uncached()).await;
     harness.apply((0..20).map(|journal| write(&format!("journal {journal}"), &[event(1, &[])])).collect()).await;
     assert_eq!(harness.store().apply_lookups(), 20);
 }

@@ -12,7 +12,7 @@ use cairn_machine::{JournalId, SequenceNumber, StoredWrite};
 use indexmap::IndexMap;
 
 use crate::keys::chunk;
-use crate::memtable::{Seeded, writes_from};
+use crate::seeded::Seeded;
 
 /// Memory overhead of a decoded write, excluding its body.
 const WRITE_BYTES: usize = 160;
@@ -98,6 +98,14 @@ impl Entries {
         let (_, chunks) = self.chunks.swap_remove_index(random % self.chunks.len()).expect("the index is in range");
         self.bytes -= chunks.iter().map(|chunk| bytes_of(chunk)).sum::<usize>();
     }
+}
+
+/// The suffix of a chunk that holds `from` or later sequence numbers.
+fn writes_from(chunk: &[StoredWrite], from: SequenceNumber) -> &[StoredWrite] {
+    // Most writes have one event, so try direct indexing first. Each step of a binary search would be a CPU cache miss.
+    let guess = chunk.first().map_or(0, |first| from.0.saturating_sub(first.first.0) as usize);
+    let is_right = chunk.get(guess).is_some_and(|write| write.first == from);
+    &chunk[if is_right { guess } else { chunk.partition_point(|write| write.last < from) }..]
 }
 
 fn covers(chunk: &[StoredWrite], number: SequenceNumber) -> bool {

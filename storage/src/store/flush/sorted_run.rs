@@ -1,14 +1,15 @@
 //! Encodes a frozen memtable as the sorted run that one flush ingests.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cairn_machine::{JournalId, PersistenceId, Position, StoredWrite, prefetch};
+use cairn_machine::{JournalId, PersistenceId, Position, StoredWrite};
 
 use crate::engine::{Keyspace, KeyspaceView, RunRow, Scan};
-use crate::keys::chunk::ChunkKey;
+use crate::keys::position::WriteRef;
 use crate::keys::tag::Tagged;
-use crate::keys::{self, beginning, chunk, head, meta, name, position, removal, snapshot, snapshot_chunk, tag};
+use crate::keys::{self, RowBuffer, beginning, chunk, head, meta, name, position, removal, snapshot, snapshot_chunk, tag};
 use crate::memtable::{JournalPart, Memtable, Removal};
 use crate::store::error::StoreError;
 use crate::store::gc::scheduler::rows_for_large_values;
@@ -19,17 +20,17 @@ const BLIND_REMOVALS_MAX: u32 = 64;
 /// Key limit of one scan over a save's chunks.
 const CHUNK_KEYS: usize = 4096;
 
-/// Journal parts per CPU prefetch batch.
-const PREFETCH_BATCH: usize = 16;
-
-/// A journal's persistence id and its part of the memtable.
-type Named<'a> = (&'a PersistenceId, &'a JournalPart);
+/// Prefetch distance, in saved heads.
+const PREFETCH_DISTANCE: usize = 8;
 
 /// The rows of one flush, in key order.
 pub(crate) struct Run<'a> {
     frozen: &'a Frozen,
-    by_name: Vec<Named<'a>>,
-    by_journal: Vec<Named<'a>>,
+    /// The offsets of the saved heads, by persistence id.
+    heads: Vec<usize>,
+    by_journal: Vec<JournalPart>,
+    /// The writes that were not deleted before this flush, by journal and sequence number.
+    writes: Vec<&'a StoredWrite>,
     snapshot_chunks: BTreeMap<Bytes, Option<Bytes>>,
 }
 
@@ -37,18 +38,18 @@ impl<'a> Run<'a> {
     /// Sorts the memtable's contents. Blocks, because it may look up deleted snapshot chunks in the engine.
     pub(crate) fn new(frozen: &'a Frozen, keyspace: &dyn KeyspaceView) -> Result<Self, StoreError> {
         let memtable = &frozen.memtable;
-        let mut by_name: Vec<_> = memtable.parts.iter().collect();
-        let mut by_journal = by_name.clone();
-        by_name.sort_unstable_by_key(|(persistence_id, _)| *persistence_id);
-        by_journal.sort_by_cached_key(|(_, part)| part.head.journal);
-        Ok(Self { frozen, by_name, by_journal, snapshot_chunks: snapshot_chunks(memtable, keyspace)? })
+        let heads = heads_by_name(memtable);
+        let mut by_journal = memtable.parts.clone();
+        by_journal.sort_unstable_by_key(|part| part.writes.journal);
+        let writes = live_writes(memtable, &by_journal);
+        Ok(Self { frozen, heads, by_journal, writes, snapshot_chunks: snapshot_chunks(memtable, keyspace)? })
     }
 
     /// Journals with deletions that may cover previously flushed events.
     pub(crate) fn removals(&self) -> Vec<(JournalId, Removal)> {
-        let memtable = &self.frozen.memtable;
-        let is_new = |journal: &JournalId| memtable.part(*journal).is_some_and(|part| part.is_new);
-        let removals = memtable.removals.iter().filter(|(journal, _)| !is_new(journal));
+        let find = |journal| self.by_journal.binary_search_by_key(&journal, |part| part.writes.journal);
+        let is_new = |journal| find(journal).is_ok_and(|index| self.by_journal[index].is_new);
+        let removals = self.frozen.memtable.removals.iter().filter(|(journal, _)| !is_new(**journal));
         removals.map(|(journal, removal)| (*journal, *removal)).collect()
     }
 
@@ -63,14 +64,21 @@ impl<'a> Run<'a> {
     pub(crate) fn rows(&self) -> impl Iterator<Item = RunRow> + '_ {
         let memtable = &self.frozen.memtable;
         let metas = std::iter::once((meta::key(), Some(meta::encode(&self.frozen.meta))));
-        let heads = fetched(&self.by_name, |_| {})
-            .map(|(persistence_id, part)| (head::key(persistence_id), Some(head::encode(&part.head))));
-        let names = self.by_journal.iter().filter(|(_, part)| part.is_new);
-        let names = names.map(|(persistence_id, part)| (name::key(part.head.journal), Some(name::encode(persistence_id))));
-        let chunks = fetched(&self.by_journal, prefetch_first_writes)
-            .flat_map(|(_, part)| chunk_rows(part.head.journal, live(memtable, part)));
-        let positions = memtable.refs.chunks(position::WRITES_MAX).map(|writes| {
-            let (key, value) = position::encode(writes);
+        let (saved, mut buffer) = (&memtable.saved_heads, RowBuffer::default());
+        let mut ahead = self.heads.iter().skip(PREFETCH_DISTANCE);
+        let heads = self.heads.iter().map(move |offset| {
+            ahead.next().into_iter().for_each(|offset| saved.prefetch(*offset));
+            let (persistence_id, encoded) = saved.get(*offset);
+            let (key, value) = head::row(&mut buffer, persistence_id, encoded);
+            (key, Some(value))
+        });
+        let names = self.by_journal.iter().filter(|part| part.is_new).map(|part| {
+            let persistence_id = PersistenceId::new(saved.get(part.saved_at).0).expect("it was valid when it was saved");
+            (name::key(part.writes.journal), Some(name::encode(&persistence_id)))
+        });
+        let chunks = chunk_rows(&self.writes);
+        let positions = memtable.arena.at_positions_from(Position(0)).chunks(position::WRITES_MAX).map(|writes| {
+            let (key, value) = position::encode(&Vec::from_iter(writes.iter().map(WriteRef::from)));
             (key, Some(value))
         });
         let snapshots = memtable.snapshots.iter().map(|((journal, number), record)| {
@@ -97,41 +105,40 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Iterates over sorted parts, which are scattered in memory. Prefetches them in batches, and calls `more` to prefetch further
-/// data.
-fn fetched<'a, 'b>(parts: &'b [Named<'a>], more: fn(&[Named<'_>])) -> impl Iterator<Item = &'b Named<'a>> {
-    parts.chunks(PREFETCH_BATCH).flat_map(move |some| {
-        for (persistence_id, part) in some {
-            prefetch(*persistence_id);
-            prefetch(*part);
-        }
-        more(some);
-        some
-    })
+fn heads_by_name(memtable: &Memtable) -> Vec<usize> {
+    let id = |offset| memtable.saved_heads.get(offset).0;
+    // The first bytes of an id nearly always decide, without a CPU cache miss.
+    let with_prefix = |part: &JournalPart| {
+        let (id, mut prefix) = (id(part.saved_at), [[0; 8]; 4]);
+        let length = id.len().min(size_of_val(&prefix));
+        prefix.as_flattened_mut()[..length].copy_from_slice(&id[..length]);
+        (prefix.map(u64::from_be_bytes), part.saved_at)
+    };
+    let mut heads: Vec<_> = memtable.parts.iter().map(with_prefix).collect();
+    heads.sort_unstable_by(|one, other| one.0.cmp(&other.0).then_with(|| id(one.1).cmp(id(other.1))));
+    heads.into_iter().map(|(_, offset)| offset).collect()
 }
 
-/// With many journals, most have only one write.
-fn prefetch_first_writes(parts: &[Named<'_>]) {
-    let writes = parts.iter().filter_map(|(_, part)| part.writes.first());
-    writes.clone().for_each(prefetch);
-    writes.for_each(|write| prefetch(&*write.body));
-}
-
-/// Encodes one journal's writes as chunk rows.
-pub(crate) fn chunk_rows(journal: JournalId, writes: &[StoredWrite]) -> impl Iterator<Item = RunRow> + '_ {
-    chunk::split(writes).map(move |writes| {
-        let last = writes.last().expect("a chunk holds a write").last;
-        let has_tags = writes.iter().any(StoredWrite::has_tags);
-        (chunk::key(ChunkKey { journal, last, has_tags }), Some(chunk::encode(writes)))
-    })
-}
-
-/// The writes that were not deleted before this flush.
-fn live<'a>(memtable: &Memtable, part: &'a JournalPart) -> &'a [StoredWrite] {
-    match memtable.removals.get(&part.head.journal) {
-        Some(removal) => &part.writes[part.writes.partition_point(|write| write.last <= removal.to)..],
-        None => &part.writes,
+fn live_writes<'a>(memtable: &'a Memtable, parts: &[JournalPart]) -> Vec<&'a StoredWrite> {
+    let mut writes = Vec::with_capacity(memtable.arena.at_positions_from(Position(0)).len());
+    for part in parts.iter().rev() {
+        let removal = memtable.removals.get(&part.writes.journal);
+        writes.extend(
+            memtable.arena.backward(part.writes).take_while(|write| removal.is_none_or(|removal| write.last > removal.to)),
+        );
     }
+    writes.reverse();
+    writes
+}
+
+/// Encodes writes as chunk rows. They must be sorted by journal and sequence number.
+pub(crate) fn chunk_rows<W: Borrow<StoredWrite>>(writes: &[W]) -> impl Iterator<Item = RunRow> + '_ {
+    let (mut prefetched, mut buffer) = (chunk::prefetched(writes), RowBuffer::default());
+    chunk::split(writes).map(move |writes| {
+        prefetched.nth(writes.len() - 1);
+        let (key, value) = chunk::row(&mut buffer, writes);
+        (key, Some(value))
+    })
 }
 
 /// Tag index rows for the events that were not deleted before this flush.

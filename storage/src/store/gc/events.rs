@@ -218,7 +218,7 @@ fn trim(chunks: &mut ChunkKeys<'_>, journal: JournalId, to: SequenceNumber, rows
         remove_tags(gone, rows)?;
         // The rewritten chunk has the same key, unless it no longer has tags.
         rows.insert(key, None);
-        rows.extend(chunk_rows(journal, kept));
+        rows.extend(chunk_rows(kept));
     }
     Ok(value.len())
 }

@@ -20,7 +20,7 @@ use crate::blocking::BlockingExt;
 use crate::engine::{Keyspace, KeyspaceView, Scan};
 use crate::keys::position::{self, WriteRef};
 use crate::keys::{self, Family, name};
-use crate::memtable::Seeded;
+use crate::seeded::Seeded;
 use crate::store::apply::{read_chunk, read_head};
 use crate::store::cache::chunk::bytes_of;
 use crate::store::{Inner, StoreError};

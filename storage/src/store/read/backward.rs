@@ -3,10 +3,8 @@
 //! The read follows the chain of writes: each names the last sequence number of the one before it. Gaps in the numbers and
 //! deleted events therefore cost nothing, and a missing write is detected as in a forward replay.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
-
 use cairn_machine::{JournalId, PersistenceId, SequenceNumber, StoredEvent, StoredWrite};
+use std::collections::VecDeque;
 
 use super::events::{CHUNK_BYTES, CHUNK_ROWS, Memory, SMALL_EVENTS_MAX, start};
 use super::queue::Size;
@@ -66,15 +64,12 @@ impl Inner {
     /// Copies the newest writes that the page may need, newest first.
     fn backward_memory(&self, persistence_id: &PersistenceId, replay: Replay) -> Memory {
         let state = self.state();
-        let head = state.head(persistence_id).cloned();
-        let mut memory = Memory { head, writes: Vec::new(), previous: None, keyspace: Arc::clone(&state.keyspace) };
+        let mut memory = Memory::new(&state, persistence_id);
         let Some(head) = &memory.head else { return memory };
-        memory.previous = state.previous(head.journal);
         let to = replay.to.min(replay.captured.map_or(head.highest, |captured| captured.highest));
         let mut bytes = 0;
-        for memtable in state.memtables() {
-            let writes = memtable.writes_from(head.journal, replay.from);
-            for write in writes[..writes.partition_point(|write| write.previous < to)].iter().rev() {
+        for (arena, chain) in state.chains(head.journal).rev() {
+            for write in arena.backward_from(chain, to).take_while(|write| write.last >= replay.from) {
                 if memory.writes.len() > replay.events_max || bytes > replay.bytes_max {
                     return memory;
                 }

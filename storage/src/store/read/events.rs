@@ -14,6 +14,7 @@ use super::{OVERHEAD_BYTES, after, overflows, weight};
 use crate::engine::{Keyspace, Scan};
 use crate::keys::chunk;
 use crate::store::apply::read_head;
+use crate::store::state::State;
 use crate::store::{Inner, ShardStore, StoreError};
 
 /// Row limit of one chunk scan.
@@ -122,10 +123,21 @@ impl ShardStore {
 /// A consistent copy of the in-memory part of a replay.
 pub(super) struct Memory {
     pub head: Option<Head>,
+    /// Whether a journal whose head is not in memory does not exist.
+    has_all_heads: bool,
     pub writes: Vec<StoredWrite>,
     /// Sequence numbers up to this one are in the engine. `None` means that all are.
     pub previous: Option<SequenceNumber>,
     pub keyspace: Arc<dyn Keyspace>,
+}
+
+impl Memory {
+    /// Everything but the writes.
+    pub(super) fn new(state: &State, persistence_id: &PersistenceId) -> Self {
+        let head = state.head(persistence_id).cloned();
+        let previous = head.as_ref().and_then(|head| state.previous(head.journal));
+        Self { head, has_all_heads: state.has_all_heads(), writes: Vec::new(), previous, keyspace: Arc::clone(&state.keyspace) }
+    }
 }
 
 impl Inner {
@@ -152,6 +164,7 @@ impl Inner {
     ) -> Result<Option<Head>, StoreError> {
         let head = match memory.head.take() {
             Some(head) => Some(head),
+            None if memory.has_all_heads => None,
             // Read the head from the engine. Memory may have received newer writes by now, which `memory` does not contain.
             None => {
                 let (keyspace, persistence_id) = (Arc::clone(&memory.keyspace), persistence_id.clone());
@@ -197,7 +210,7 @@ impl Inner {
                 })
                 .await?;
         }
-        for write in chunk::with_bodies_prefetched(&memory.writes) {
+        for write in chunk::prefetched(&memory.writes) {
             if page.push(write)?.is_break() {
                 break;
             }
@@ -207,14 +220,12 @@ impl Inner {
 
     fn replay_memory(&self, persistence_id: &PersistenceId, replay: Replay) -> Memory {
         let state = self.state();
-        let head = state.head(persistence_id).cloned();
-        let mut memory = Memory { head, writes: Vec::new(), previous: None, keyspace: Arc::clone(&state.keyspace) };
+        let mut memory = Memory::new(&state, persistence_id);
         let Some(head) = &memory.head else { return memory };
-        memory.previous = state.previous(head.journal);
         let start = start(replay, replay.captured.unwrap_or_else(|| Watermarks::from(head)));
         let mut bytes = 0;
-        for memtable in state.memtables().rev() {
-            for write in memtable.writes_from(head.journal, start) {
+        for (arena, chain) in state.chains(head.journal) {
+            for write in arena.forward_from(chain, start) {
                 // Include the first write after `to`, which proves that nothing before it is missing.
                 let is_behind = memory.writes.last().is_some_and(|last: &StoredWrite| last.first > replay.to);
                 if memory.writes.len() > replay.events_max || bytes > replay.bytes_max || is_behind {

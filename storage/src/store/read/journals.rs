@@ -62,16 +62,16 @@ impl Inner {
     ) -> Result<JournalsPage, StoreError> {
         let (memory, keyspace) = {
             let state = self.state();
-            let changed = state.memtables().rev().flat_map(|memtable| &memtable.parts);
+            let changed = state.changed_journals();
             let has_prefix = |id: &str| from_id(&prefixes, id).first().is_some_and(|prefix| id.starts_with(prefix.as_str()));
             let matching = changed.filter(|(name, _)| after.is_none_or(|after| *name > after) && has_prefix(name.as_str()));
             let mut first: BTreeMap<&PersistenceId, &Head> = BTreeMap::new();
-            for (name, part) in matching {
+            for (name, head) in matching {
                 // Only the first `limit` can be on this page.
                 if first.len() == limit && first.last_key_value().is_some_and(|(last, _)| name > *last) {
                     continue;
                 }
-                first.insert(name, &part.head);
+                first.insert(name, head);
                 if first.len() > limit {
                     first.pop_last();
                 }

@@ -272,7 +272,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::memtable::Seeded;
+    use crate::seeded::Seeded;
 
     const JOURNAL: JournalId = JournalId(1);
 

@@ -10,7 +10,7 @@ use cairn_machine::{
 };
 use tokio::sync::Mutex;
 
-use super::harness::{Backend, SHARD, delete, event, id, replay_from, save, small, write};
+use super::harness::{Backend, SHARD, delete, event, id, replay_from, save, small, uncached, write};
 use crate::blocking::{Blocking, Job, ThreadBlocking};
 use crate::engine::Engine;
 use crate::entry::EntryId;
@@ -176,7 +176,7 @@ async fn apply_does_not_queue_behind_all_readers() {
 
 #[tokio::test(start_paused = true)]
 async fn apply_and_replay_do_not_queue_behind_all_position_reads() {
-    let (thread, settings) = (Arc::new(OneThread::default()), small(usize::MAX));
+    let (thread, settings) = (Arc::new(OneThread::default()), uncached());
     let permits = settings.position_permits.available_permits();
     let apply = async |store: &ShardStore, index, name| {
         let batch = Batch { moment: Timestamp(1), commands: vec![write(name, &[event(1, &[]), event(1_000, &[])])] };
@@ -204,8 +204,7 @@ async fn apply_and_replay_do_not_queue_behind_all_position_reads() {
 async fn reads_before_an_apply(size: Size) -> usize {
     const READERS: usize = 50;
     const { assert!(JOBS_MAX * BATCH_READS_MAX < READERS / 2) };
-    let opened =
-        ShardStore::open(Backend::memory().engine(), SHARD, Arc::new(OneThread::default()), None, small(usize::MAX)).await;
+    let opened = ShardStore::open(Backend::memory().engine(), SHARD, Arc::new(OneThread::default()), None, uncached()).await;
     let store = opened.expect("opens");
     let read = |number| {
         let store = store.clone();

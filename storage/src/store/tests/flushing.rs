@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::harness::{Backend, Harness, delete, event, small, write};
+use super::harness::{Backend, Harness, delete, event, id, replay_from, small, write};
 use crate::memory_engine::MemoryDisk;
 use crate::store::StoreSettings;
-use crate::store::flush::{FLUSH_PERMIT_WAIT_MAX, HEAD_CACHE_BATCH};
+use crate::store::flush::{FLUSH_PERMIT_WAIT_MAX, HEAD_BATCH};
 
 #[tokio::test(start_paused = true)]
 async fn deletions_are_flushed_periodically_under_writes_and_soon_when_idle() {
@@ -63,7 +63,7 @@ async fn shards_share_flush_permit_with_bounded_wait() {
 
 #[tokio::test]
 async fn journals_that_fit_in_head_cache_need_no_engine_reads() {
-    const JOURNALS: usize = 2 * HEAD_CACHE_BATCH + 1;
+    const JOURNALS: usize = 2 * HEAD_BATCH + 1;
     let disk = MemoryDisk::new();
     let settings = StoreSettings { cached_heads_max: JOURNALS, ..small(1 << 24) };
     let mut harness = Harness::new(Backend::Memory(disk.clone()), settings).await;
@@ -75,7 +75,7 @@ async fn journals_that_fit_in_head_cache_need_no_engine_reads() {
             *highest += 1;
             write(&format!("j{journal}"), &[event(*highest, &[])])
         });
-        for writes in writes.collect::<Vec<_>>().chunks(HEAD_CACHE_BATCH) {
+        for writes in writes.collect::<Vec<_>>().chunks(HEAD_BATCH) {
             harness.apply(writes.to_vec()).await;
         }
         assert!(round == 0 || disk.reads() == reads, "round {round} has read the engine");
@@ -106,4 +106,44 @@ async fn entries_within_the_headroom_leave_a_memtable_for_others_while_flushes_s
         sleep(Duration::from_secs(10)).await;
         assert!(harness.store().headroom() > 0, "flushes restore the headroom without further entries");
     }
+}
+
+#[tokio::test]
+async fn unknown_journal_needs_no_engine_read_while_all_heads_fit_in_memory() {
+    let disk = MemoryDisk::new();
+    let mut harness = Harness::new(Backend::Memory(disk.clone()), StoreSettings { cached_heads_max: 3, ..small(1 << 20) }).await;
+    for (name, is_read) in [("a", false), ("b", false), ("c", false), ("d", true), ("e", true)] {
+        let reads = disk.reads();
+        assert_eq!(harness.store().head(&id(name)).await.expect("reads"), None);
+        assert_eq!(harness.store().read_events(&id(name), replay_from(1)).await.expect("reads").events, []);
+        harness.append(name, 1).await;
+        assert_eq!(disk.reads() - reads, if is_read { 3 } else { 0 }, "{name}");
+        harness.flush().await;
+    }
+    harness.restart().await;
+    assert!(harness.store().head(&id("a")).await.expect("reads").is_some(), "a table with room may lack heads");
+    harness.check().await;
+}
+
+#[tokio::test]
+async fn dirty_heads_beyond_the_limit_count_toward_the_memtable() {
+    let memtable_bytes = async |cached_heads_max| {
+        let mut harness = Harness::new(Backend::memory(), StoreSettings { cached_heads_max, ..small(1 << 20) }).await;
+        harness.apply((0..100).map(|journal| write(&format!("j{journal}"), &[event(1, &[])])).collect()).await;
+        let bytes = harness.store().statistics().await.memtable_bytes;
+        harness.flush().await;
+        assert_eq!(harness.store().statistics().await.cached_heads, cached_heads_max);
+        bytes
+    };
+    assert!(memtable_bytes(10).await >= memtable_bytes(100).await + 90 * size_of::<cairn_machine::Head>());
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_store_frees_its_spare_memtable() {
+    let mut harness = Harness::new(Backend::memory(), small(1 << 20)).await;
+    harness.append("a", 1).await;
+    harness.flush().await;
+    assert!(harness.store().inner.state().has_spare());
+    sleep(Duration::from_secs(60)).await;
+    assert!(!harness.store().inner.state().has_spare());
 }

@@ -99,6 +99,11 @@ pub(crate) fn small(memtable_bytes_max: usize) -> StoreSettings {
     }
 }
 
+/// Settings with which every journal that has no unflushed change is looked up in the engine.
+pub(crate) fn uncached() -> StoreSettings {
+    StoreSettings { cached_heads_max: 0, ..small(usize::MAX) }
+}
+
 impl Harness {
     pub(crate) async fn new(backend: Backend, settings: StoreSettings) -> Self {
         let durable = watch::Sender::new(None);
@@ -542,7 +547,7 @@ pub(crate) fn write(name: &str, events: &[Event]) -> Command {
         writer: writer("w"),
         epoch: None,
         after: None,
-        atomic_writes: vec![AtomicWrite::new(events).expect("valid")],
+        atomic_writes: [AtomicWrite::new(events).expect("valid")].into(),
     })
 }
 

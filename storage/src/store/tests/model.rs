@@ -129,7 +129,7 @@ fn command(harness: &Harness, proposal: &Proposal) -> Option<Command> {
                 next = first + count;
             }
             let (persistence_id, writer) = (id(&name(number)), writer(&format!("w{by}")));
-            Command::Write(Write { persistence_id, writer, epoch: None, after: None, atomic_writes })
+            Command::Write(Write { persistence_id, writer, epoch: None, after: None, atomic_writes: atomic_writes.into() })
         }
         Proposal::Claim { name: number, writer: by } => {
             let persistence_id = id(&name(number));

@@ -254,7 +254,7 @@ async fn gap_from_concurrent_deletion_is_not_corruption() {
     assert!(inner.state().head(&id("a")).is_some(), "the replay starts with the old head");
     let act: Action = Box::new({
         let inner = Arc::clone(&inner);
-        move || inner.state_mut().cached.put(&id("a"), &head)
+        move || _ = inner.state_mut().put_head(id("a"), Default::default(), head, false)
     });
     inner.state_mut().keyspace = Arc::new(Interrupted { real, act: Mutex::new(Some(act)), is_readable: true });
     let page = here.store().read_events(&id("a"), replay_from(1)).await.expect("no corruption is reported");

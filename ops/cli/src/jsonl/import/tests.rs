@@ -326,7 +326,7 @@ fn foreign_write(persistence_id: &PersistenceId, event: Event) -> Write {
         writer: WriterId::new("somebody").expect("short ASCII"),
         epoch: None,
         after: None,
-        atomic_writes: vec![AtomicWrite::new(&[event]).expect("one small event")],
+        atomic_writes: [AtomicWrite::new(&[event]).expect("one small event")].into(),
     }
 }
 

@@ -48,7 +48,7 @@ fn batch() -> Batch {
                 writer: writer("writer"),
                 epoch,
                 after: Some(SequenceNumber(299)),
-                atomic_writes: vec![atomic_write()],
+                atomic_writes: [atomic_write()].into(),
             }),
             Command::Claim(Claim { persistence_id: name("b"), writer: writer("w"), epoch_read: WriterEpoch(u64::MAX) }),
             Command::DeleteTo(DeleteTo {

@@ -104,7 +104,7 @@ impl Step {
             next = events.last().expect("at least one").sequence_number.0 + 1;
             atomic_writes.push(atomic(&events));
         }
-        Command::Write(Write { persistence_id: self.journal(), writer, epoch, after, atomic_writes })
+        Command::Write(Write { persistence_id: self.journal(), writer, epoch, after, atomic_writes: atomic_writes.into() })
     }
 
     fn claim(&self, model: &Model) -> Command {

@@ -57,7 +57,11 @@ impl<'a> Index<'a> {
         }
         let memtables = state.memtables().rev();
         let wanted = match self {
-            Self::Positions => memtables.flat_map(|memtable| memtable.refs_from(from)).take(STEP_ROWS).copied().collect(),
+            Self::Positions => memtables
+                .flat_map(|memtable| memtable.arena.at_positions_from(from))
+                .take(STEP_ROWS)
+                .map(WriteRef::from)
+                .collect(),
             Self::Tag(name) => {
                 memtables.flat_map(|memtable| memtable.tagged_from(name, from)).take(STEP_ROWS).map(event).collect()
             }

@@ -10,7 +10,7 @@ use crate::engine::Keyspace;
 use crate::keys::chunk::ChunkKey;
 use crate::keys::position::WriteRef;
 use crate::keys::{chunk, name};
-use crate::memtable::Seeded;
+use crate::seeded::Seeded;
 use crate::store::apply::{read_chunk, read_head};
 use crate::store::cache::Caches;
 use crate::store::read::{Watermarks, after};
@@ -93,7 +93,7 @@ pub(super) fn bytes_in_memory(state: &State, wanted: &[WriteRef]) -> usize {
 
 fn write_in_memory<'a>(state: &'a State, wanted: &WriteRef) -> Option<&'a StoredWrite> {
     let memtable = state.memtables().find(|memtable| memtable.first_position().is_some_and(|first| first <= wanted.position))?;
-    memtable.writes_from(wanted.journal, wanted.first).first()
+    memtable.arena.at_positions_from(wanted.position).first().filter(|write| write.journal == wanted.journal)
 }
 
 /// Resolves the writes of one page from memory or the engine. Blocks.
