@@ -156,7 +156,7 @@ mod tests {
         assert_eq!((plan.rounds, plan.duration, plan.warm_up), (3, Duration::from_secs(5), Duration::from_secs(1)));
         assert_eq!(
             (plan.points.len(), arguments.systems().len()),
-            (Point::value_variants().len() - 4, SystemName::value_variants().len())
+            (Point::value_variants().len() - 5, SystemName::value_variants().len())
         );
     }
 
