@@ -74,7 +74,7 @@
       <plugin>
         <!-- Writes the class path for the `run` script. -->
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
         <executions>
           <execution>
             <phase>package</phase>

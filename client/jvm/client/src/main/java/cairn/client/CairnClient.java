@@ -231,7 +231,7 @@ public final class CairnClient implements AutoCloseable {
                 attempt,
                 JournalGrpc.getListMethod(),
                 request,
-                responses -> attempt.succeed(responses.get(0))));
+                responses -> attempt.succeed(responses.getFirst())));
   }
 
   /** Reads one node's view of the cluster. */
@@ -268,13 +268,10 @@ public final class CairnClient implements AutoCloseable {
     DeleteSnapshotsRequest.Builder request =
         DeleteSnapshotsRequest.newBuilder().setPersistenceId(persistenceId).setCriteria(criteria);
     return highest(persistenceId)
-        .thenApply(
-            known ->
-                Request.newBuilder().setDeleteSnapshots(request.setSavesRead(known.getSaves())))
-        .thenCompose(
-            delete ->
-                pipelined(
-                    "snapshot deletion of", persistenceId, delete, Response::getDeleteSnapshots));
+        .thenApply(known ->
+            Request.newBuilder().setDeleteSnapshots(request.setSavesRead(known.getSaves())))
+        .thenCompose(delete ->
+            pipelined("snapshot deletion of", persistenceId, delete, Response::getDeleteSnapshots));
   }
 
   /** Closes the connections and fails the calls in progress. Does not wait. */

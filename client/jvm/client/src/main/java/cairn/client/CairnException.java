@@ -19,10 +19,11 @@ public class CairnException extends RuntimeException {
 
   /** The exception that a failed future wraps, if it is one of Cairn's. */
   public static Optional<CairnException> in(Throwable error) {
-    if (error instanceof CompletionException || error instanceof ExecutionException) {
-      return in(error.getCause());
-    }
-    return error instanceof CairnException cairn ? Optional.of(cairn) : Optional.empty();
+    return switch (error) {
+      case CompletionException _, ExecutionException _ -> in(error.getCause());
+      case CairnException cairn -> Optional.of(cairn);
+      case null, default -> Optional.empty();
+    };
   }
 
   /** The failure of the last attempt. */

@@ -64,12 +64,11 @@ record Credentials(
    */
   Credentials checked() {
     ca.ifPresent(text -> certificates(text, tls.flatMap(TlsSettings::caFile).orElseThrow()));
-    certificate.ifPresent(
-        text ->
-            checkKey(
-                certificates(text, tls.flatMap(TlsSettings::certFile).orElseThrow())
-                    .get(0)
-                    .getPublicKey()));
+    certificate.ifPresent(text ->
+        checkKey(
+            certificates(text, tls.flatMap(TlsSettings::certFile).orElseThrow())
+                .getFirst()
+                .getPublicKey()));
     return this;
   }
 

@@ -62,11 +62,10 @@ final class Pipeline extends ClientCall.Listener<PipelineResponse> {
     if (!flushScheduled) {
       // Behind the tasks that are already waiting, so that their requests join the batch.
       flushScheduled = true;
-      loop.execute(
-          () -> {
-            flushScheduled = false;
-            flush();
-          });
+      loop.execute(() -> {
+        flushScheduled = false;
+        flush();
+      });
     }
   }
 

@@ -46,23 +46,19 @@ final class Scheduler {
     Operation<T> operation =
         new Operation<>(loop, endpoints, timeout, description, attempt -> pinned(attempt, body));
     CompletableFuture<T> result = new CompletableFuture<>();
-    operation.result.whenComplete(
-        (value, error) -> {
-          running.remove(operation);
-          deliver(
-              error == null
-                  ? () -> result.complete(value)
-                  : () -> result.completeExceptionally(error));
-        });
-    loop.execute(
-        () -> {
-          running.add(operation);
-          if (closed) {
-            operation.abort("the client is closed");
-          } else {
-            operation.attempt();
-          }
-        });
+    operation.result.whenComplete((value, error) -> {
+      running.remove(operation);
+      deliver(
+          error == null ? () -> result.complete(value) : () -> result.completeExceptionally(error));
+    });
+    loop.execute(() -> {
+      running.add(operation);
+      if (closed) {
+        operation.abort("the client is closed");
+      } else {
+        operation.attempt();
+      }
+    });
     return result;
   }
 
@@ -71,12 +67,11 @@ final class Scheduler {
   }
 
   void close() {
-    loop.execute(
-        () -> {
-          closed = true;
-          List.copyOf(running).forEach(operation -> operation.abort("the client is closed"));
-          endpoints.close();
-        });
+    loop.execute(() -> {
+      closed = true;
+      List.copyOf(running).forEach(operation -> operation.abort("the client is closed"));
+      endpoints.close();
+    });
   }
 
   private void deliver(Runnable completion) {
@@ -110,7 +105,7 @@ final class Scheduler {
         ClusterGrpc.getStatusMethod(),
         StatusRequest.getDefaultInstance(),
         responses -> {
-          StatusResponse status = responses.get(0);
+          StatusResponse status = responses.getFirst();
           if (status.getNodesCount() == 0) {
             attempt.fail(Failures.unavailable("the node has not joined a cluster yet"));
           } else {

@@ -35,7 +35,7 @@ final class SnapshotTransfer {
     private ByteString rest;
 
     Upload(Attempt<SaveResponse> attempt, SnapshotHeader header, ByteString data) {
-      super(attempt, responses -> attempt.succeed(responses.get(0)));
+      super(attempt, responses -> attempt.succeed(responses.getFirst()));
       this.attempt = attempt;
       next = SaveSnapshotRequest.newBuilder().setHeader(header);
       rest = data;

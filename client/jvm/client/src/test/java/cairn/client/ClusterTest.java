@@ -140,7 +140,8 @@ class ClusterTest {
     try (TestCluster other = TestCluster.start();
         CairnClient mixed =
             CairnClient.create(
-                ClientSettings.of(List.of(cluster.endpoints().get(0), other.endpoints().get(0)))
+                ClientSettings.of(
+                        List.of(cluster.endpoints().getFirst(), other.endpoints().getFirst()))
                     .withTimeout(Duration.ofSeconds(5)))) {
       boolean metOther =
           !await(mixed.status()).getClusterId().equals(await(client.status()).getClusterId());

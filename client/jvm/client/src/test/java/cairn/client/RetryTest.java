@@ -123,7 +123,7 @@ class RetryTest {
 
   @Test
   void closingTheClientEndsAnUnsettledWriteAsUnknown() {
-    node.onWrite = n -> Optional.empty();
+    node.onWrite = _ -> Optional.empty();
     CompletionStage<WriteResponse> write = client.write(WRITE);
     Eventually.holds("the write is sent", () -> !node.writes.isEmpty());
     client.close();

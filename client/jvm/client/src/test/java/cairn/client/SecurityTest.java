@@ -174,7 +174,7 @@ class SecurityTest {
                 ClientSettings.of(List.of(endpoint)).withTls(trusting).withToken("second"))) {
           Eventually.holds(
               "the node knows the new token",
-              () -> await(one.status().handle((status, error) -> error == null)));
+              () -> await(one.status().handle((_, error) -> error == null)));
         }
       }
       replace("token", "second\n");
@@ -183,7 +183,7 @@ class SecurityTest {
           "the old token is revoked",
           () -> {
             await(client.write(Requests.write("cart|rotating", written.incrementAndGet(), 8)));
-            return await(old.status().handle((status, error) -> error != null));
+            return await(old.status().handle((_, error) -> error != null));
           });
       await(client.write(Requests.write("cart|rotating", written.incrementAndGet(), 8)));
       for (long seen = 0; seen < written.get(); ) {
@@ -202,7 +202,7 @@ class SecurityTest {
       replace("own.key", Files.readString(dir.resolve("ours/carts.key")));
       Eventually.holds(
           "the client is the other principal",
-          () -> await(client.highest("cart|1").handle((highest, error) -> error == null)));
+          () -> await(client.highest("cart|1").handle((_, error) -> error == null)));
     }
   }
 }

@@ -33,11 +33,11 @@ public final class Main implements AutoCloseable {
   private Main() {}
 
   /** Runs the example. */
-  public static void main(String[] arguments) throws Exception {
+  static void main() throws Exception {
     try (Main shop = new Main()) {
       shop.fillCarts();
     }
-    System.out.println("The actor system restarts, and the carts recover from Cairn.");
+    IO.println("The actor system restarts, and the carts recover from Cairn.");
     try (Main shop = new Main()) {
       shop.checkOut();
     }
@@ -48,7 +48,7 @@ public final class Main implements AutoCloseable {
       ActorRef<Command> cart = spawn(new ShoppingCart(customer));
       ask(cart, replyTo -> new AddItem("socks", 2, replyTo));
       ask(cart, replyTo -> new AddItem("boots", 1, replyTo));
-      System.out.println(
+      IO.println(
           customer + " has " + ask(cart, replyTo -> new AddItem("socks", 1, replyTo)).items());
     }
   }
@@ -60,7 +60,7 @@ public final class Main implements AutoCloseable {
     Map<String, Integer> orders = new TreeMap<>();
     for (String customer : CUSTOMERS) {
       ActorRef<Command> cart = spawn(new ShoppingCart(customer));
-      System.out.println(
+      IO.println(
           customer + " checks out " + ask(cart, replyTo -> new AddItem("map", 1, replyTo)).items());
       orders.put(ShoppingCart.ENTITY_TYPE + "|" + customer, ask(cart, CheckOut::new).orders());
     }
@@ -72,7 +72,7 @@ public final class Main implements AutoCloseable {
       }
       Thread.sleep(50);
     }
-    System.out.println("The projection's sales so far: " + SalesProjection.soldByItem());
+    IO.println("The projection's sales so far: " + SalesProjection.soldByItem());
   }
 
   private <T> ActorRef<T> spawn(Behavior<T> behavior) {

@@ -48,13 +48,10 @@ class FailoverTest {
   /** Appends numbers until the test is over. Returns the last. */
   private CompletionStage<Integer> countOn(ActorRef<Log.Append> actor, int next) {
     return Log.append(fixture.system(), actor, next + ",")
-        .thenCompose(
-            state -> {
-              acknowledged.incrementAndGet();
-              return over.get()
-                  ? CompletableFuture.completedFuture(next)
-                  : countOn(actor, next + 1);
-            });
+        .thenCompose(_ -> {
+          acknowledged.incrementAndGet();
+          return over.get() ? CompletableFuture.completedFuture(next) : countOn(actor, next + 1);
+        });
   }
 
   private void waitForProgress() {
@@ -121,7 +118,7 @@ class FailoverTest {
       Eventually.holds(
           "the plugin writes",
           () -> recovers(driver) && driver.persist("a").equals(List.of(STORED)));
-      assertEquals("a", new JournalDriver(fixture.system(), "outage").recover().get(0));
+      assertEquals("a", new JournalDriver(fixture.system(), "outage").recover().getFirst());
     } finally {
       kit.shutdownTestKit();
     }

@@ -45,7 +45,7 @@ public final class Eventually {
 
   /** The error of a stage that must fail. */
   public static Throwable awaitFailure(CompletionStage<?> stage) {
-    Throwable error = await(stage.handle((value, thrown) -> thrown));
+    Throwable error = await(stage.handle((_, thrown) -> thrown));
     if (error == null) {
       throw new AssertionError("expected a failure, but got " + await(stage));
     }

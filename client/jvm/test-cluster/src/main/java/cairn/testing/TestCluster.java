@@ -138,11 +138,10 @@ public final class TestCluster implements AutoCloseable {
 
   private Optional<Integer> leader(int shard) {
     return Stream.of(1, 2, 3)
-        .filter(
-            node ->
-                status(node)
-                    .filter(status -> status.getShardStates(shard).getLeader() == node)
-                    .isPresent())
+        .filter(node ->
+            status(node)
+                .filter(status -> status.getShardStates(shard).getLeader() == node)
+                .isPresent())
         .findFirst();
   }
 

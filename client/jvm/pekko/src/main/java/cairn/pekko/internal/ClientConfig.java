@@ -78,7 +78,7 @@ final class ClientConfig {
   }
 
   private void apply(String key, Supplier<ClientSettings> change) {
-    settings = sectionOf(key).read(key, ignored -> change.get().checked());
+    settings = sectionOf(key).read(key, _ -> change.get().checked());
   }
 
   private void applyTls(String key, Supplier<TlsSettings> change) {
@@ -98,7 +98,7 @@ final class ClientConfig {
 
   private <T> T value(String key, BiFunction<Config, String, T> getter) {
     Settings section = sectionOf(key);
-    return section.read(key, ignored -> getter.apply(section.config(), key));
+    return section.read(key, _ -> getter.apply(section.config(), key));
   }
 
   private String text(String key) {

@@ -15,18 +15,17 @@ public final class Futures {
    */
   public static <T> Future<T> toScala(CompletionStage<T> stage) {
     Promise<T> promise = Promise.apply();
-    stage.whenComplete(
-        (value, error) -> {
-          if (error == null) {
-            promise.success(value);
-          } else {
-            promise.failure(error instanceof CompletionException ? error.getCause() : error);
-          }
-        });
+    stage.whenComplete((value, error) -> {
+      if (error == null) {
+        promise.success(value);
+      } else {
+        promise.failure(error instanceof CompletionException ? error.getCause() : error);
+      }
+    });
     return promise.future();
   }
 
   public static Future<Void> toScalaVoid(CompletionStage<?> stage) {
-    return toScala(stage.thenAccept(ignored -> {}));
+    return toScala(stage.thenAccept(_ -> {}));
   }
 }

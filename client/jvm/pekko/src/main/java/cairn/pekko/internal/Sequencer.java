@@ -18,18 +18,17 @@ public final class Sequencer {
     CompletableFuture<?> turn =
         previous == null
             ? CompletableFuture.completedFuture(null)
-            : previous.exceptionally(error -> null);
-    turn.thenCompose(ignored -> call.get())
-        .whenComplete(
-            (value, error) -> {
-              latest.remove(persistenceId, result);
-              if (error == null) {
-                result.complete(value);
-              } else {
-                result.completeExceptionally(
-                    error instanceof CompletionException ? error.getCause() : error);
-              }
-            });
+            : previous.exceptionally(_ -> null);
+    turn.thenCompose(_ -> call.get())
+        .whenComplete((value, error) -> {
+          latest.remove(persistenceId, result);
+          if (error == null) {
+            result.complete(value);
+          } else {
+            result.completeExceptionally(
+                error instanceof CompletionException ? error.getCause() : error);
+          }
+        });
     return result;
   }
 }

@@ -102,11 +102,10 @@ public final class Sources {
         offset instanceof CairnOffset ours ? ours : CairnOffset.of(ByteString.EMPTY);
     SubscribeRequest request = filter.setOffset(start.bytes()).build();
     return Source.lazyCompletionStage(client::status)
-        .flatMapConcat(
-            status -> {
-              checkOffsetWidth(status);
-              return of(() -> client.subscribe(request));
-            })
+        .flatMapConcat(status -> {
+          checkOffsetWidth(status);
+          return of(() -> client.subscribe(request));
+        })
         .statefulMapConcat(() -> new Deliveries(start)::of);
   }
 
@@ -159,18 +158,17 @@ public final class Sources {
                         ? CompletableFuture.completedFuture(Optional.empty())
                         : client
                             .list(page.clone().setAfter(after.get()).build())
-                            .thenApply(
-                                response -> {
-                                  List<JournalInfo> journals = response.getJournalsList();
-                                  String last =
-                                      journals.isEmpty()
-                                          ? after.get()
-                                          : journals.get(journals.size() - 1).getPersistenceId();
-                                  return Optional.of(
-                                      Pair.create(
-                                          response.getMore() ? Optional.of(last) : Optional.empty(),
-                                          journals));
-                                }))
+                            .thenApply(response -> {
+                              List<JournalInfo> journals = response.getJournalsList();
+                              String last =
+                                  journals.isEmpty()
+                                      ? after.get()
+                                      : journals.getLast().getPersistenceId();
+                              return Optional.of(
+                                  Pair.create(
+                                      response.getMore() ? Optional.of(last) : Optional.empty(),
+                                      journals));
+                            }))
             .mapConcat(journals -> journals)
             .filter(journal -> journal.getHighest() > 0)
             .map(JournalInfo::getPersistenceId);
@@ -181,12 +179,10 @@ public final class Sources {
   public Source<String, NotUsed> liveIds() {
     Source<String, NotUsed> written =
         Source.lazyCompletionStage(client::status)
-            .flatMapConcat(
-                status ->
-                    Source.range(0, status.getShards() - 1)
-                        .flatMapMerge(
-                            status.getShards(),
-                            shard -> of(() -> client.followPersistenceIds(shard))))
+            .flatMapConcat(status ->
+                Source.range(0, status.getShards() - 1)
+                    .flatMapMerge(
+                        status.getShards(), shard -> of(() -> client.followPersistenceIds(shard))))
             .mapConcat(response -> response.getBeginningsList())
             .map(beginning -> beginning.getPersistenceId());
     return ofKind(written, false);

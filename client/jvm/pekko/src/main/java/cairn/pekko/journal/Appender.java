@@ -54,15 +54,14 @@ final class Appender {
             : Math.min(
                 batch.first() - 1, recovered.getOrDefault(batch.persistenceId(), Long.MAX_VALUE));
     return send(writer, batch.writes(), after)
-        .thenAccept(
-            highest -> {
-              if (!batch.writes().isEmpty()) {
-                recovered.remove(batch.persistenceId());
-              }
-              if (batch.endsWithRejection()) {
-                beforeRejection.put(writer, highest);
-              }
-            });
+        .thenAccept(highest -> {
+          if (!batch.writes().isEmpty()) {
+            recovered.remove(batch.persistenceId());
+          }
+          if (batch.endsWithRejection()) {
+            beforeRejection.put(writer, highest);
+          }
+        });
   }
 
   /**
@@ -87,7 +86,7 @@ final class Appender {
     return client
         .write(request)
         .exceptionallyCompose(error -> resendAfterOwnEvent(request, error))
-        .thenCompose(stored -> send(writer, writes.subList(count, writes.size()), highest));
+        .thenCompose(_ -> send(writer, writes.subList(count, writes.size()), highest));
   }
 
   /**
@@ -101,10 +100,9 @@ final class Appender {
         CairnException.in(error)
             .map(CairnException::failure)
             .filter(failure -> failure.getReason() == Reason.REASON_CONFLICT)
-            .filter(
-                failure ->
-                    !failure.getWriterId().isEmpty()
-                        && failure.getWriterId().equals(request.getWriterId()))
+            .filter(failure ->
+                !failure.getWriterId().isEmpty()
+                    && failure.getWriterId().equals(request.getWriterId()))
             .filter(failure -> failure.getHighest() < first);
     return conflict.isPresent()
         ? client.write(request.toBuilder().setAfter(conflict.get().getHighest()).build())

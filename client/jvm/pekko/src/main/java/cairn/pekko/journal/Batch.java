@@ -50,7 +50,7 @@ record Batch(
   }
 
   boolean endsWithRejection() {
-    return rejections.get(rejections.size() - 1).isPresent();
+    return rejections.getLast().isPresent();
   }
 
   private static Event toEvent(PersistentRepr repr, Payloads payloads) {

@@ -49,7 +49,7 @@ public final class CairnJournal extends AsyncWriteJournal {
     return Futures.toScala(
         sequencer
             .run(batch.persistenceId(), () -> appender.append(batch))
-            .thenApply(stored -> batch.rejections()));
+            .thenApply(_ -> batch.rejections()));
   }
 
   @Override
@@ -70,11 +70,10 @@ public final class CairnJournal extends AsyncWriteJournal {
         sequencer
             .run(persistenceId, () -> highest(persistenceId))
             .thenApply(highest -> Math.min(toSequenceNr, highest))
-            .thenCompose(
-                to ->
-                    to > 0
-                        ? client.deleteTo(persistenceId, to, permanentDelete)
-                        : CompletableFuture.completedFuture(null)));
+            .thenCompose(to ->
+                to > 0
+                    ? client.deleteTo(persistenceId, to, permanentDelete)
+                    : CompletableFuture.completedFuture(null)));
   }
 
   @Override
@@ -94,21 +93,19 @@ public final class CairnJournal extends AsyncWriteJournal {
       Cursor<ReadResponse> cursor, Consumer<StoredEvent> callback, CompletableFuture<Void> done) {
     cursor
         .next()
-        .thenAccept(
-            page -> {
-              if (page.isEmpty()) {
-                done.complete(null);
-              } else {
-                page.get().getEventsList().forEach(callback);
-                replay(cursor, callback, done);
-              }
-            })
-        .exceptionally(
-            error -> {
-              cursor.close();
-              done.completeExceptionally(error);
-              return null;
-            });
+        .thenAccept(page -> {
+          if (page.isEmpty()) {
+            done.complete(null);
+          } else {
+            page.get().getEventsList().forEach(callback);
+            replay(cursor, callback, done);
+          }
+        })
+        .exceptionally(error -> {
+          cursor.close();
+          done.completeExceptionally(error);
+          return null;
+        });
   }
 
   private PersistentRepr toRepr(String persistenceId, StoredEvent stored) {

@@ -68,7 +68,7 @@ class ComparisonTest {
 
     @Override
     public EventHandler<Integer, String> eventHandler() {
-      return (count, event) -> count + 1;
+      return (count, _) -> count + 1;
     }
   }
 
@@ -110,20 +110,18 @@ class ComparisonTest {
   private static double run(ActorTestKit kit, int round, int count) {
     long started = System.nanoTime();
     List<CompletableFuture<Integer>> counts =
-        IntStream.range(0, ACTORS).mapToObj(n -> new CompletableFuture<Integer>()).toList();
+        IntStream.range(0, ACTORS).mapToObj(_ -> new CompletableFuture<Integer>()).toList();
     ActorRef<Void> parent =
         kit.spawn(
-            Behaviors.setup(
-                context -> {
-                  for (int n = 0; n < ACTORS; n++) {
-                    String id = "counter|" + round + "-" + n * 7919;
-                    context
-                        .<Fill>spawnAnonymous(
-                            Behaviors.setup(own -> new Counter(id, own.getSelf())))
-                        .tell(new Fill(count, counts.get(n)));
-                  }
-                  return Behaviors.empty();
-                }));
+            Behaviors.setup(context -> {
+              for (int n = 0; n < ACTORS; n++) {
+                String id = "counter|" + round + "-" + n * 7919;
+                context
+                    .<Fill>spawnAnonymous(Behaviors.setup(own -> new Counter(id, own.getSelf())))
+                    .tell(new Fill(count, counts.get(n)));
+              }
+              return Behaviors.empty();
+            }));
     counts.forEach(done -> assertEquals(EVENTS_PER_ACTOR, Eventually.await(done)));
     double seconds = (System.nanoTime() - started) / 1e9;
     kit.stop(parent);

@@ -143,10 +143,8 @@ class MigrationTest {
     for (var shard : queries.sliceRanges(2)) {
       List<String> expected =
           original.stream()
-              .filter(
-                  row ->
-                      queries.sliceForPersistenceId(row.split(" ", 2)[1]) / 512
-                          == shard.first() / 512)
+              .filter(row ->
+                  queries.sliceForPersistenceId(row.split(" ", 2)[1]) / 512 == shard.first() / 512)
               .toList();
       assertNotEquals(List.of(), expected);
       assertEquals(

@@ -89,17 +89,16 @@ class ProjectionTest {
         () ->
             EventSourcedProvider.sliceRanges(fixture.system(), CairnReadJournal.IDENTIFIER, 4)
                 .stream()
-                .map(
-                    range ->
-                        spawn(
-                            "slices-" + range.first(),
-                            EventSourcedProvider.<String>eventsBySlices(
-                                fixture.system(),
-                                CairnReadJournal.IDENTIFIER,
-                                "sliced",
-                                range.first(),
-                                range.second()),
-                            envelope -> new Row(envelope.persistenceId(), envelope.sequenceNr())))
+                .map(range ->
+                    spawn(
+                        "slices-" + range.first(),
+                        EventSourcedProvider.<String>eventsBySlices(
+                            fixture.system(),
+                            CairnReadJournal.IDENTIFIER,
+                            "sliced",
+                            range.first(),
+                            range.second()),
+                        envelope -> new Row(envelope.persistenceId(), envelope.sequenceNr())))
                 .toList());
   }
 
@@ -174,13 +173,12 @@ class ProjectionTest {
   private <E> ActorRef<ProjectionBehavior.Command> spawn(
       String key, SourceProvider<Offset, E> source, Function<E, Row> toRow) {
     JdbcHandler<E, Session> handler =
-        JdbcHandler.fromFunction(
-            (session, envelope) -> {
-              session.insert(toRow.apply(envelope));
-              if (handled.incrementAndGet() % 50 == 0) {
-                throw new IllegalStateException("a planned failure, which restarts the projection");
-              }
-            });
+        JdbcHandler.fromFunction((session, envelope) -> {
+          session.insert(toRow.apply(envelope));
+          if (handled.incrementAndGet() % 50 == 0) {
+            throw new IllegalStateException("a planned failure, which restarts the projection");
+          }
+        });
     var projection =
         JdbcProjection.exactlyOnce(
                 ProjectionId.of("test", key), source, Session::new, () -> handler, fixture.system())
@@ -197,7 +195,7 @@ class ProjectionTest {
       select.setString(1, type + "|%");
       ResultSet rows = select.executeQuery();
       while (rows.next()) {
-        seen.computeIfAbsent(rows.getString(1), id -> new ArrayList<>()).add(rows.getLong(2));
+        seen.computeIfAbsent(rows.getString(1), _ -> new ArrayList<>()).add(rows.getLong(2));
       }
       return seen;
     } catch (SQLException error) {

@@ -100,7 +100,8 @@ class QueryTest {
         assertEquals(range.get(2), events(source).size(), range + ", live: " + live);
       }
     }
-    EventEnvelope second = fixture.all(queries.currentEventsByPersistenceId("bounds", 2, 2)).get(0);
+    EventEnvelope second =
+        fixture.all(queries.currentEventsByPersistenceId("bounds", 2, 2)).getFirst();
     assertEquals(new EventEnvelope(Offset.sequence(2), "bounds", 2, "b", 0), second);
     assertTrue(
         Math.abs(System.currentTimeMillis() - second.timestamp()) < 3_600_000,
@@ -139,7 +140,7 @@ class QueryTest {
     }
     driver.store(tagged("c", "live"));
     probes.forEach(probe -> assertEquals("c", probe.expectNext()));
-    probes.get(0).expectComplete();
+    probes.getFirst().expectComplete();
     probes.forEach(TestSubscriber.Probe::cancel);
   }
 
@@ -286,7 +287,7 @@ class QueryTest {
     assertEquals(List.of("part 0", "part 1"), parts.stream().map(EventEnvelope::event).toList());
     assertEquals(
         List.of("part 0", "part 1"),
-        events(queries.currentEventsByTag("split", parts.get(0).offset())));
+        events(queries.currentEventsByTag("split", parts.getFirst().offset())));
     assertEquals(List.of(), events(queries.currentEventsByTag("split", parts.get(1).offset())));
     assertEquals(2, events(queries.currentEventsByPersistenceId("split", 0, MAX)).size());
   }

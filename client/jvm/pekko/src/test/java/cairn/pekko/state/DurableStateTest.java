@@ -179,9 +179,8 @@ class DurableStateTest {
                 store.changes("watched", Offset.noOffset()),
                 store.changesBySlices("watched", 0, 1023, Offset.noOffset()))
             .stream()
-            .map(
-                source ->
-                    source.runWith(TestSink.create(fixture.system()), fixture.system()).request(5))
+            .map(source ->
+                source.runWith(TestSink.create(fixture.system()), fixture.system()).request(5))
             .toList();
     UpdatedDurableState<?> update = null;
     for (var probe : probes) {

@@ -54,14 +54,16 @@ public final class JournalDriver {
         probe.getRef());
     List<Object> events = new ArrayList<>();
     while (true) {
-      Object reply = receive();
-      if (reply instanceof JournalProtocol.ReplayedMessage replayed) {
-        events.add(replayed.persistent().payload());
-      } else if (reply instanceof JournalProtocol.RecoverySuccess success) {
-        last = success.highestSequenceNr();
-        return events;
-      } else {
-        throw new IllegalStateException(((JournalProtocol.ReplayMessagesFailure) reply).cause());
+      switch (receive()) {
+        case JournalProtocol.ReplayedMessage replayed ->
+            events.add(replayed.persistent().payload());
+        case JournalProtocol.RecoverySuccess success -> {
+          last = success.highestSequenceNr();
+          return events;
+        }
+        case JournalProtocol.ReplayMessagesFailure failed ->
+            throw new IllegalStateException(failed.cause());
+        case Object other -> throw new AssertionError("unexpected reply: " + other);
       }
     }
   }
@@ -94,15 +96,17 @@ public final class JournalDriver {
   public List<Result> results(int count) {
     List<Result> results = new ArrayList<>();
     while (results.size() < count) {
-      Object reply = receive();
-      if (reply instanceof JournalProtocol.WriteMessageSuccess) {
-        results.add(Result.STORED);
-      } else if (reply instanceof JournalProtocol.WriteMessageRejected rejected) {
-        lastCause = rejected.cause();
-        results.add(Result.REJECTED);
-      } else if (reply instanceof JournalProtocol.WriteMessageFailure failed) {
-        lastCause = failed.cause();
-        results.add(Result.FAILED);
+      switch (receive()) {
+        case JournalProtocol.WriteMessageSuccess _ -> results.add(Result.STORED);
+        case JournalProtocol.WriteMessageRejected rejected -> {
+          lastCause = rejected.cause();
+          results.add(Result.REJECTED);
+        }
+        case JournalProtocol.WriteMessageFailure failed -> {
+          lastCause = failed.cause();
+          results.add(Result.FAILED);
+        }
+        default -> {}
       }
     }
     return results;

@@ -45,7 +45,7 @@ public final class Log extends EventSourcedBehavior<Log.Append, String, String> 
   public static CompletionStage<String> count(
       ActorSystem<?> system, ActorRef<Append> log, int from, int to) {
     CompletionStage<String> first = append(system, log, from + ",");
-    return from == to ? first : first.thenCompose(state -> count(system, log, from + 1, to));
+    return from == to ? first : first.thenCompose(_ -> count(system, log, from + 1, to));
   }
 
   @Override
@@ -55,7 +55,7 @@ public final class Log extends EventSourcedBehavior<Log.Append, String, String> 
 
   @Override
   public CommandHandler<Append, String, String> commandHandler() {
-    return (state, command) ->
+    return (_, command) ->
         Effect().persist(command.events).thenReply(command.replyTo, next -> next);
   }
 

@@ -166,10 +166,9 @@ public final class CairnReadJournal
   @Override
   public CompletionStage<Optional<Instant>> timestampOf(String persistenceId, long sequenceNr) {
     return load(persistenceId, sequenceNr)
-        .thenApply(
-            found ->
-                found.map(
-                    stored -> Instant.EPOCH.plus(stored.getTimestampMicros(), ChronoUnit.MICROS)));
+        .thenApply(found ->
+            found.map(
+                stored -> Instant.EPOCH.plus(stored.getTimestampMicros(), ChronoUnit.MICROS)));
   }
 
   /** The envelope's offset is {@code NoOffset}, because a single event has no place in a query. */
@@ -178,23 +177,16 @@ public final class CairnReadJournal
       CompletionStage<org.apache.pekko.persistence.query.typed.EventEnvelope<E>> loadEnvelope(
           String persistenceId, long sequenceNr) {
     return load(persistenceId, sequenceNr)
-        .thenApply(
-            found ->
-                typed(
-                    found.stream()
-                        .flatMap(
-                            stored ->
-                                envelopes(
-                                    persistenceId, stored, Offset.noOffset(), Offset.noOffset())
-                                    .stream())
-                        .findFirst()
-                        .orElseThrow(
-                            () ->
-                                new NoSuchElementException(
-                                    "Persistence id ["
-                                        + persistenceId
-                                        + "] has no event "
-                                        + sequenceNr))));
+        .thenApply(found ->
+            typed(
+                found.stream()
+                    .flatMap(stored ->
+                        envelopes(persistenceId, stored, Offset.noOffset(), Offset.noOffset())
+                            .stream())
+                    .findFirst()
+                    .orElseThrow(() ->
+                        new NoSuchElementException(
+                            "Persistence id [" + persistenceId + "] has no event " + sequenceNr))));
   }
 
   @Override
@@ -214,17 +206,16 @@ public final class CairnReadJournal
 
   private CompletionStage<Optional<StoredEvent>> load(String persistenceId, long sequenceNr) {
     Cursor<ReadResponse> cursor = client.read(persistenceId, sequenceNr, sequenceNr, 1);
-    return firstEvent(cursor).whenComplete((found, error) -> cursor.close());
+    return firstEvent(cursor).whenComplete((_, _) -> cursor.close());
   }
 
   private static CompletionStage<Optional<StoredEvent>> firstEvent(Cursor<ReadResponse> cursor) {
     return cursor
         .next()
-        .thenCompose(
-            page ->
-                page.isPresent() && page.get().getEventsCount() == 0
-                    ? firstEvent(cursor)
-                    : CompletableFuture.completedFuture(page.map(events -> events.getEvents(0))));
+        .thenCompose(page ->
+            page.isPresent() && page.get().getEventsCount() == 0
+                ? firstEvent(cursor)
+                : CompletableFuture.completedFuture(page.map(events -> events.getEvents(0))));
   }
 
   private List<EventEnvelope> envelopes(String persistenceId, StoredEvent stored) {

@@ -93,11 +93,10 @@ public final class CairnDurableStateStore<A>
               failedDeletions.remove(persistenceId);
               return latest(persistenceId);
             })
-        .thenApply(
-            latest ->
-                new GetObjectResult<>(
-                    latest.filter(event -> !Revisions.isDeletion(event)).map(this::value),
-                    latest.map(Event::getSequenceNumber).orElse(0L)));
+        .thenApply(latest ->
+            new GetObjectResult<>(
+                latest.filter(event -> !Revisions.isDeletion(event)).map(this::value),
+                latest.map(Event::getSequenceNumber).orElse(0L)));
   }
 
   @Override
@@ -125,11 +124,10 @@ public final class CairnDurableStateStore<A>
         () ->
             latest(persistenceId)
                 .thenCompose(latest -> store(persistenceId, revision, deletionOf(latest)))
-                .exceptionallyCompose(
-                    error -> {
-                      failedDeletions.put(persistenceId, revision);
-                      return CompletableFuture.failedFuture(deletionError(error));
-                    }));
+                .exceptionallyCompose(error -> {
+                  failedDeletions.put(persistenceId, revision);
+                  return CompletableFuture.failedFuture(deletionError(error));
+                }));
   }
 
   /** Deletes whatever revision is stored. The next change continues the numbering. */
@@ -141,12 +139,10 @@ public final class CairnDurableStateStore<A>
 
   private CompletionStage<Done> deleteLatest(String persistenceId) {
     return latest(persistenceId)
-        .thenCompose(
-            latest ->
-                latest.isEmpty() || Revisions.isDeletion(latest.get())
-                    ? CompletableFuture.completedFuture(Done.getInstance())
-                    : store(
-                        persistenceId, latest.get().getSequenceNumber() + 1, deletionOf(latest)));
+        .thenCompose(latest ->
+            latest.isEmpty() || Revisions.isDeletion(latest.get())
+                ? CompletableFuture.completedFuture(Done.getInstance())
+                : store(persistenceId, latest.get().getSequenceNumber() + 1, deletionOf(latest)));
   }
 
   @Override
@@ -190,13 +186,12 @@ public final class CairnDurableStateStore<A>
   private CompletionStage<Optional<Event>> latest(String persistenceId) {
     return client
         .readLast(persistenceId)
-        .thenApply(
-            last -> {
-              if (last.isPresent() && !Revisions.isRevision(last.get().getEvent())) {
-                throw Revisions.collision(persistenceId);
-              }
-              return last.map(stored -> stored.getEvent());
-            });
+        .thenApply(last -> {
+          if (last.isPresent() && !Revisions.isRevision(last.get().getEvent())) {
+            throw Revisions.collision(persistenceId);
+          }
+          return last.map(stored -> stored.getEvent());
+        });
   }
 
   /** A deletion keeps the tags, so that queries by tag see it. */
@@ -211,10 +206,9 @@ public final class CairnDurableStateStore<A>
     Optional<CairnException> conflict =
         CairnException.in(error)
             .filter(cause -> !(cause instanceof UnknownOutcomeException))
-            .filter(
-                cause ->
-                    cause.reason() == Reason.REASON_CONFLICT
-                        || cause.reason() == Reason.REASON_FORGOTTEN);
+            .filter(cause ->
+                cause.reason() == Reason.REASON_CONFLICT
+                    || cause.reason() == Reason.REASON_FORGOTTEN);
     if (conflict.isPresent()) {
       return new org.apache.pekko.persistence.state.exception.DeleteRevisionException(
           conflict.get().getMessage());
@@ -244,11 +238,10 @@ public final class CairnDurableStateStore<A>
             .build();
     return client
         .write(request)
-        .thenApply(
-            stored -> {
-              removeEarlierRevisions(persistenceId, revision);
-              return Done.getInstance();
-            });
+        .thenApply(_ -> {
+          removeEarlierRevisions(persistenceId, revision);
+          return Done.getInstance();
+        });
   }
 
   /** Runs in the background. If it fails, the next change removes them. */
@@ -256,14 +249,13 @@ public final class CairnDurableStateStore<A>
     if (revision > 1) {
       client
           .deleteTo(persistenceId, revision - 1, true)
-          .exceptionally(
-              error -> {
-                log.warning(
-                    "Earlier revisions of [{}] remain until its next change: {}",
-                    persistenceId,
-                    error.getMessage());
-                return null;
-              });
+          .exceptionally(error -> {
+            log.warning(
+                "Earlier revisions of [{}] remain until its next change: {}",
+                persistenceId,
+                error.getMessage());
+            return null;
+          });
     }
   }
 
