@@ -10,7 +10,6 @@ import time
 import uuid
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 import grpc
 from grpc_status import rpc_status
@@ -23,7 +22,6 @@ from cairn.v1.journal_pb2_grpc import JournalStub
 from cairn.v1.streams_pb2 import ReadRequest, SubscribeRequest
 from cairn.v1.streams_pb2_grpc import StreamsStub
 
-T = TypeVar("T")
 WRITER_ID = str(uuid.uuid4())  # New for each process: it lets Cairn recognize a retry and fence a replaced writer.
 
 
@@ -52,7 +50,7 @@ def connect(address: str) -> grpc.Channel:
     return channel
 
 
-def retrying(call: Callable[[], T], seconds: float = 30) -> T:
+def retrying[T](call: Callable[[], T], seconds: float = 30) -> T:
     deadline, maybe_applied = time.monotonic() + seconds, False
     while True:
         try:
