@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use cairn_machine::{Beginning, PersistenceId, Position, ShardId, WriteReply};
 use futures::future::BoxFuture;
+use rand::Rng;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
 
 use crate::admission::Admission;
 use crate::backup::Backup;
@@ -382,7 +382,7 @@ impl Builder {
             None => self.connector,
         };
         // OS entropy is the production default. Callers that need reproducible runs pass a seed.
-        let seed = self.seed.unwrap_or_else(|| StdRng::from_os_rng().next_u64());
+        let seed = self.seed.unwrap_or_else(|| rand::make_rng::<StdRng>().next_u64());
         let router =
             Router::new(self.endpoints, connector, self.attempt_timeout, seed, self.may_members_change).with_token(token);
         let admission = Admission::new(self.in_flight_bytes_max.max(IN_FLIGHT_BYTES_MAX_FLOOR));

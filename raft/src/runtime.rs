@@ -20,8 +20,8 @@ use futures::future::Either;
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
-use rand_openraft::SeedableRng;
-use rand_openraft::rngs::StdRng;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

@@ -5,23 +5,23 @@
 
 use std::time::Duration;
 
-use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
+use rand_chacha::ChaCha12Rng;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A deterministic random number generator that can derive independent named streams.
 #[derive(Clone, Debug)]
 pub struct SimRng {
     seed: u64,
-    random: StdRng,
+    random: ChaCha12Rng,
 }
 
 impl SimRng {
     /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        Self { seed, random: StdRng::seed_from_u64(seed) }
+        Self { seed, random: ChaCha12Rng::seed_from_u64(seed) }
     }
 
     /// Derives a named stream from this generator's seed. The result does not depend on how much has been drawn.

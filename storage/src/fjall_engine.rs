@@ -36,7 +36,6 @@ mod drop_keyspace;
 mod integrity;
 mod purge;
 mod raw_seek;
-mod seqno_floor;
 mod write_back;
 
 /// The operation name reported when a background compaction fails.
@@ -193,7 +192,6 @@ impl FjallEngine {
         let database = opened.map_err(|error| open_error(dir, &error))?;
         // fjall syncs the contents of its directories, but leaves their own directory entries to the caller.
         let keyspaces_dir = dir.join(KEYSPACES_DIR);
-        seqno_floor::raise_seqno(&database, &keyspaces_dir).map_err(|error| open_error(dir, &error.into()))?;
         sync_dir(dir)?;
         sync_dir(parent(dir))?;
         verify_marker.clear();
@@ -453,8 +451,6 @@ impl Keyspace for FjallKeyspace {
             }
             .map_err(self.shared.failed("ingest"))?;
         }
-        // fjall syncs blob files, but not their directory entries.
-        sync_dir(&self.blobs_dir())?;
         ingestion.finish().map_err(self.shared.failed("finish ingestion"))?;
         self.first_pass.record_ingestion();
         self.compactor.schedule(&self.raw);

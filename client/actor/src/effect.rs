@@ -15,7 +15,7 @@
 //! | [`defer_async`](Effect::defer_async) | none | proceed |
 
 use cairn_client::{Criteria, Deletion, SequenceNumber};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::actor_ref::ReplyTo;
 use crate::behavior::Behavior;
@@ -23,7 +23,7 @@ use crate::context::Context;
 
 /// A list with one inline element, which is the common case. Every command creates an effect, and with many actors each
 /// allocation is a cache miss.
-pub(crate) type Few<T> = SmallVec<[T; 1]>;
+pub(crate) type Few<T> = SmallVec<T, 1>;
 
 pub(crate) type Handler<B> = Box<dyn FnOnce(&<B as Behavior>::State, &mut Context<B>) -> Effect<B> + Send>;
 pub(crate) type EachHandler<B> =
@@ -150,7 +150,7 @@ impl<B: Behavior> Effect<B> {
     }
 
     fn deferring(handler: Handler<B>, stashes: bool) -> Self {
-        Self::step(Step::Defer(Defer { stashes, then: smallvec![handler] }))
+        Self::step(Step::Defer(Defer { stashes, then: [handler].into() }))
     }
 
     /// Sends a reply immediately.
@@ -327,6 +327,6 @@ impl<B: Behavior> Effect<B> {
     }
 
     fn step(step: Step<B>) -> Self {
-        Self { steps: smallvec![step] }
+        Self { steps: [step].into() }
     }
 }

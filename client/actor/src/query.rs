@@ -79,7 +79,6 @@ impl ReadJournal {
     /// that event has been deleted.
     ///
     /// Akka: `EventsByPersistenceIdQuery.eventsByPersistenceId`.
-    #[must_use]
     pub fn events_by_persistence_id(&self, persistence_id: &PersistenceId, numbers: RangeInclusive<u64>) -> Envelopes {
         let (from, to) = numbers.into_inner();
         if to == 0 || from > to {

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use cairn_client::{Error, PersistenceId, WriterId};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -193,7 +193,7 @@ impl Builder {
     #[must_use]
     pub fn build(self) -> ActorSystem {
         // OS randomness is the production default. Callers that need reproducibility supply a seed.
-        let random = self.seed.map_or_else(StdRng::from_os_rng, |seed| StdRng::seed_from_u64(seed ^ ACTOR_SEED));
+        let random = self.seed.map_or_else(rand::make_rng, |seed| StdRng::seed_from_u64(seed ^ ACTOR_SEED));
         let recoveries_max = self.recoveries_max.clamp(1, Semaphore::MAX_PERMITS);
         let shared = Shared {
             store: self.store,

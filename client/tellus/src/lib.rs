@@ -38,7 +38,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_client::{Cairn, Criteria, Error, Event, Journal, NewSnapshot, PersistenceId, SequenceNumber, Write, WriterId};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use tellus::{
     AppendError, EncodedEvent, EncodedSnapshot, EventStore, PersistenceId as TellusId, SeqNo, SnapshotStore, StoredEvent,
     StoredSnapshot,
@@ -81,7 +81,7 @@ impl CairnStore {
     #[must_use]
     pub fn new(cairn: Cairn) -> Self {
         // The production default. Use `with_seed` for reproducible runs.
-        Self::of(cairn, StdRng::from_os_rng())
+        Self::of(cairn, rand::make_rng())
     }
 
     /// Creates a store with deterministic writer ids. Each store on the same cluster needs a different seed.

@@ -238,7 +238,8 @@ async fn full_disk_is_reported_immediately_and_the_writer_stays_usable() {
 async fn no_write_replaces_a_failed_one_before_the_failure_is_reported() {
     for fate in ["awaited", "dropped at once", "dropped later"] {
         let (cairn, mut writer) = with_full_disks_for(1).await;
-        let deposit = Some(writer.submit("deposited").await.unwrap()).filter(|_| fate != "dropped at once");
+        let deposit = writer.submit("deposited").await.unwrap();
+        let deposit = (fate != "dropped at once").then_some(deposit);
         tokio::time::sleep(Duration::from_millis(10)).await;
         let mut is_refused = async || matches!(writer.append("withdrew").await, Err(Error::ReadOnly { .. }));
         assert!(is_refused().await, "{fate}");

@@ -26,7 +26,7 @@ use cairn_storage::fs::DirLock;
 use cairn_storage::log::{Log, LogSettings};
 use cairn_storage::{EntryId, ShardStore, StoreSettings};
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use uuid::Uuid;
 
 pub use error::RestoreError;
@@ -137,6 +137,7 @@ impl Restore {
         for shard in (0..source.shards).map(ShardId) {
             let (engine, blocking) = (Arc::clone(&engine), Arc::clone(&components.blocking));
             let store = ShardStore::open(engine, shard, blocking, None, store_settings.clone()).await?;
+            store.limit_head_cache(settings.store_memory().head_cache_bytes.unwrap_or(usize::MAX));
             // An injected engine may keep its data outside the directory.
             if store.applied().is_some() {
                 return Err(RestoreError::NotEmpty { dir, found: "a state store".to_owned() });

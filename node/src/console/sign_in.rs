@@ -17,7 +17,7 @@ use axum::response::{Html, IntoResponse, Redirect, Response};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use cairn_api::v1::{Failure, Reason};
-use rand::Rng;
+use rand::RngExt;
 use ring::hmac;
 use serde::Deserialize;
 use tokio::time::Instant;

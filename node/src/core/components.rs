@@ -15,8 +15,8 @@ use cairn_storage::store::{AppliedObserver, CairnStateMachine, StateMachine};
 use cairn_storage::{Engine, EngineError, MemoryDisk};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use rand::TryRngCore;
-use rand::rngs::OsRng;
+use rand::TryRng;
+use rand::rngs::SysRng;
 
 use crate::data_dir::engine::{EngineFactory, FjallFactory};
 use crate::data_dir::store_dir;
@@ -190,7 +190,7 @@ impl Components {
 
 fn seed() -> io::Result<[u8; 32]> {
     let mut seed = [0; 32];
-    OsRng.try_fill_bytes(&mut seed).map_err(|error| io::Error::other(format!("cannot generate a random seed: {error}")))?;
+    SysRng.try_fill_bytes(&mut seed).map_err(|error| io::Error::other(format!("cannot generate a random seed: {error}")))?;
     Ok(seed)
 }
 

@@ -27,7 +27,7 @@ use cairn_storage::fs::{DirLock, Fs};
 use cairn_storage::log::LogError;
 use futures::future::BoxFuture;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::SetOnce;
 use tokio_util::sync::CancellationToken;
 

@@ -10,7 +10,7 @@ use cairn_raft::{BalanceSettings, Groups, NodeInfo};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 
 use crate::core::components::Components;

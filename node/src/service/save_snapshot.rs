@@ -12,7 +12,7 @@ use bytes::Bytes;
 use cairn_api::v1::{self, Applied, Failure, Reason, Retry};
 use cairn_machine::limits::{SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
 use cairn_machine::{AbortUpload, Command, Invalid, SaveSnapshot, SnapshotChunk, SnapshotData};
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::Instant;
 
 use crate::access::{Access, Caller};

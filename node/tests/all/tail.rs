@@ -456,7 +456,7 @@ async fn sparse_subscription_gets_progress_on_a_busy_shard() {
     let journal = |id: usize| JournalClient::new(channel(&network, &client_address(id as u64)));
     let writing = async |name: &str| {
         let mut journal = journal(leader);
-        for number in 1.. {
+        for number in 1..i64::MAX {
             journal.write(write_request(name, number, b"x")).await.expect("is stored");
         }
     };

@@ -270,7 +270,7 @@ async fn follower_slower_than_the_writes_does_not_pin_the_log() {
     let (cluster, [leader, slow, other]) = with_a_slow_follower(1024 * 1024).await;
     let group = |index: usize| cluster.nodes[index].group().status();
     let writes = async {
-        for number in 1.. {
+        for number in 1..u64::MAX {
             cluster.write_among(&[leader, other], "a", number, vec![b'x'; 16 * 1024].into()).await;
             tokio::time::sleep(Duration::from_millis(1)).await;
         }

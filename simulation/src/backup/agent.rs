@@ -30,7 +30,8 @@ pub(super) async fn supervise(backup: &Backup) -> Finding {
     loop {
         let (first, second) = (agent(backup, &store, &settings, &mut rng), agent(backup, &store, &settings, &mut rng));
         let uptime = rng.time(Duration::from_secs(1), UPTIME_MAX);
-        let second_at = Some(rng.time(Duration::ZERO, uptime)).filter(|_| rng.chance(SECOND_AGENT_CHANCE));
+        let second_at = rng.time(Duration::ZERO, uptime);
+        let second_at = rng.chance(SECOND_AGENT_CHANCE).then_some(second_at);
         let competing = async {
             sleep(second_at?).await;
             if backup.until.is_over() { None } else { timeout(DOWN_MAX, second.run()).await.ok()?.err() }

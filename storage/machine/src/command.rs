@@ -85,7 +85,7 @@ fn check_range(number: SequenceNumber) -> Result<(), Invalid> {
 }
 
 /// The atomic writes of a command. Nearly always there is one, which needs no allocation.
-pub type AtomicWrites = SmallVec<[AtomicWrite; 1]>;
+pub type AtomicWrites = SmallVec<AtomicWrite, 1>;
 
 /// Atomic writes to one journal. They are applied in order, and each succeeds or fails separately.
 #[derive(Clone, Debug, PartialEq, Eq)]

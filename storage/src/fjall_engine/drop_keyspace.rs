@@ -66,7 +66,7 @@ mod tests {
         for last in ["none", "handle", "view"] {
             let keyspace = engine.open(last).expect("opens");
             fill(&*keyspace);
-            let (view, keyspace) = ((last == "view").then(|| keyspace.view()), Some(keyspace).filter(|_| last == "handle"));
+            let (view, keyspace) = ((last == "view").then(|| keyspace.view()), (last == "handle").then_some(keyspace));
             engine.drop_keyspace(last).expect("is dropped");
             assert!(keyspace.into_iter().all(|keyspace| keyspace.get(b"key").is_ok_and(|value| value.is_some())));
             assert!(view.into_iter().all(|view| view.get(b"key").is_ok_and(|value| value.is_some())));

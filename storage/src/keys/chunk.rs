@@ -97,7 +97,7 @@ pub(crate) fn row(buffer: &mut RowBuffer, writes: &[impl Borrow<StoredWrite>]) -
         out.push(VERSION);
         varint::put(out, journal.0);
         let mut writers = Writers::new();
-        let indexes: SmallVec<[_; EVENTS_MAX]> = writes.clone().map(|write| index_of(&mut writers, &write.writer)).collect();
+        let indexes: SmallVec<_, EVENTS_MAX> = writes.clone().map(|write| index_of(&mut writers, &write.writer)).collect();
         varint::put(out, writers.len() as u64);
         writers.iter().for_each(|writer| varint::put_bytes(out, writer.as_bytes()));
         let mut base = DeltaBase::default();
@@ -117,7 +117,7 @@ pub(crate) fn prefetched<W: Borrow<StoredWrite>>(writes: &[W]) -> impl Iterator<
 }
 
 /// The distinct writers of a chunk.
-type Writers<'a> = SmallVec<[&'a WriterId; 4]>;
+type Writers<'a> = SmallVec<&'a WriterId, 4>;
 
 fn index_of<'a>(writers: &mut Writers<'a>, writer: &'a WriterId) -> usize {
     let known = writers.iter().rposition(|known| *known == writer);

@@ -196,7 +196,7 @@ impl State {
     /// A journal's writes in each memtable that has a part of it, oldest first.
     pub(crate) fn chains(&self, journal: JournalId) -> impl DoubleEndedIterator<Item = (&Arena, Chain)> {
         let mut next = self.heads.of_journal(journal).map_or_else(PartId::default, |slot| slot.part);
-        let mut chains = SmallVec::<[_; FROZEN_MAX + 1]>::new();
+        let mut chains = SmallVec::<_, { FROZEN_MAX + 1 }>::new();
         for memtable in self.memtables() {
             if memtable.number == next.memtable {
                 let part = &memtable.parts[next.index as usize];

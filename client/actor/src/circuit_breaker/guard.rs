@@ -8,7 +8,7 @@ use std::time::Duration;
 use cairn_client::Error;
 use cairn_client::internals::ServerActivity;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 

@@ -13,7 +13,7 @@ use cairn_actor::kind::{Supervision, WriteRetry};
 use cairn_actor::registry::Entities;
 use cairn_client::memory::{Fault, MemoryCairn};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::common::{Notes, Scripted, Tell, make, run, scripted, state, system};
 

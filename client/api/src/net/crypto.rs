@@ -16,6 +16,7 @@ pub fn crypto_provider() -> Result<Arc<CryptoProvider>, rustls::Error> {
     #[cfg(feature = "aws-lc-rs")]
     let provider = Some(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
     #[cfg(all(feature = "ring", not(feature = "aws-lc-rs")))]
+    #[expect(deprecated, reason = "ring lacks post-quantum key exchange, which the feature `aws-lc-rs` offers")]
     let provider = Some(Arc::new(rustls::crypto::ring::default_provider()));
     #[cfg(not(any(feature = "ring", feature = "aws-lc-rs")))]
     let provider = None;

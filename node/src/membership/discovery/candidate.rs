@@ -14,7 +14,7 @@ use cairn_raft::limits::{PEER_HEADERS_BYTES_MAX, PEER_STREAMS_MAX};
 use cairn_raft::{Identity, NodeInfo, PeerConnector};
 use cairn_storage::log::Log;
 use futures::future::join_all;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -60,7 +60,6 @@ impl Archive {
     /// Streams the base of each shard in turn, and then the entries of all shards up to `point`. A shard's entries are contiguous.
     ///
     /// The stream must not be polled after an error.
-    #[must_use]
     pub fn read(&self, point: &RestorePoint) -> BoxStream<'static, Result<Piece, Error>> {
         let bases: Vec<Base> = point.manifest.shards.iter().filter_map(|shard| shard.base.clone()).collect();
         let parts =

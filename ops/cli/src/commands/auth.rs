@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use rand::TryRngCore;
-use rand::rngs::OsRng;
+use rand::TryRng;
+use rand::rngs::SysRng;
 use serde::Serialize;
 
 use crate::exit::ExitError;
@@ -113,7 +113,7 @@ impl Entry<'_> {
 pub fn run(command: &AuthCommand, output: Format) -> anyhow::Result<()> {
     let AuthCommand::Token(TokenArguments { name, token_file, grants }) = command;
     let mut random = [[0; 16]; 2];
-    OsRng.try_fill_bytes(random.as_flattened_mut()).context("read the operating system's random source")?;
+    SysRng.try_fill_bytes(random.as_flattened_mut()).context("read the operating system's random source")?;
     let [high, low] = random.map(u128::from_be_bytes);
     let token = format!("{TOKEN_PREFIX}{high:032x}{low:032x}");
     create(token_file, &token)?;

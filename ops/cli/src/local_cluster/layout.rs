@@ -191,7 +191,7 @@ fn well_known(nodes: usize) -> Vec<NodeFiles> {
 
 fn free(nodes: usize) -> anyhow::Result<Vec<NodeFiles>> {
     let ports = cairn_bench::free_ports(nodes * 3)?;
-    Ok(ports.chunks_exact(3).enumerate().map(|(index, ports)| node(index + 1, [ports[0], ports[1], ports[2]])).collect())
+    Ok(ports.as_chunks().0.iter().enumerate().map(|(index, ports)| node(index + 1, *ports)).collect())
 }
 
 #[cfg(test)]

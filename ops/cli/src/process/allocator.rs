@@ -1,7 +1,7 @@
 //! Global allocator: mimalloc, with eager collection of large blocks.
 //!
 //! A write allocates a few dozen small blocks that live for one quorum round trip. With 1,000 writers, glibc spent an eighth of
-//! the CPU time on its scattered free lists, whereas mimalloc returns adjacent blocks. `Cargo.toml` selects mimalloc v2 without
+//! the CPU time on its scattered free lists, whereas mimalloc returns adjacent blocks. `Cargo.toml` turns off
 //! transparent huge pages, because nodes otherwise use far more memory.
 //!
 //! mimalloc reclaims a large block freed by another thread only on every 100th slow-path allocation of the owning thread. A
@@ -14,7 +14,7 @@
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 
-use mimalloc::MiMalloc;
+use mimalloc::{MiMalloc, collect};
 
 /// Smaller allocations are not counted, because 100 pages of them use little memory.
 const LARGE_BYTES: usize = 16 * 1024;
@@ -79,14 +79,6 @@ fn count_large(bytes: usize) {
         ALLOCATED_BYTES.set(0);
         collect(false);
     }
-}
-
-/// Reclaims blocks freed by other threads. With `purge`, also returns all free memory to the OS.
-#[cold]
-#[expect(unsafe_code, reason = "the safe crate does not offer this call")]
-fn collect(purge: bool) {
-    // SAFETY: `mi_collect` may be called at any time from outside mimalloc, and touches only freed blocks.
-    unsafe { libmimalloc_sys::mi_collect(purge) };
 }
 
 #[cfg(test)]

@@ -31,6 +31,9 @@ const SHUTDOWN_MODULES: [&str; 5] = [
     "openraft::core::heartbeat::worker",
     "openraft::core::sm::handle",
 ];
+/// The module of lsm-tree that warns on a machine with many cores that its cache has small shards. That harms only unpartitioned
+/// filters, which Cairn does not use.
+const CACHE_ADVICE_MODULE: &str = "lsm_tree::tree";
 
 static IS_STOPPING: AtomicBool = AtomicBool::new(false);
 
@@ -39,7 +42,7 @@ pub fn note_stopping() {
     IS_STOPPING.store(true, Ordering::Relaxed);
 }
 
-/// Drops the errors that openraft logs on a healthy node, unless the filter asks for more than its errors.
+/// Drops the errors that openraft logs on a healthy node, unless the filter asks for more than its errors, and lsm-tree's advice.
 fn without_expected_errors<S: Subscriber>(
     telemetry: &TelemetrySettings,
     is_stopping: &'static AtomicBool,
@@ -54,9 +57,12 @@ fn without_expected_errors<S: Subscriber>(
             && (module == REFUSALS_MODULE || (is_stopping.load(Ordering::Relaxed) && SHUTDOWN_MODULES.contains(&module)))
             && !levels.would_enable(module, &Level::WARN)
     };
+    let is_advice = |event: &Metadata<'_>| *event.level() == Level::WARN && event.target() == CACHE_ADVICE_MODULE;
     // Other call sites keep their cached decision.
-    DynFilterFn::new(move |event, _| !is_expected(event))
-        .with_callsite_filter(move |event| if is_raft_error(event) { Interest::sometimes() } else { Interest::always() })
+    let interest = move |event: &Metadata<'_>| {
+        if is_raft_error(event) || is_advice(event) { Interest::sometimes() } else { Interest::always() }
+    };
+    DynFilterFn::new(move |event, _| !is_expected(event) && !is_advice(event)).with_callsite_filter(interest)
 }
 
 /// Parses the log filter.
@@ -173,7 +179,8 @@ mod tests {
                 tracing::error!(target: "openraft::raft::raft_inner", "closed-{phase}");
                 tracing::error!(target: "openraft::raft::api::management", "refused-{phase}");
                 tracing::info!(target: "fjall::db", "chatter-{phase}");
-                tracing::warn!(target: "lsm_tree::tree", "engine-{phase}");
+                tracing::warn!(target: "lsm_tree::tree", "advice-{phase}");
+                tracing::warn!(target: "lsm_tree::tree::ingest", "engine-{phase}");
             }
         });
         let logged = std::fs::read_to_string(file.path()).expect("it exists");

@@ -214,7 +214,9 @@ impl Locations {
         let mut found = Some(first);
         while let Some(error) = found.take().filter(|_| problems.len() <= PROBLEMS_MAX) {
             let path = error.path.clone();
-            let problem = self.problem(error);
+            // Later errors come from a copy, which does not know where its values came from.
+            let origins = if problems.is_empty() { error.origins() } else { &[] };
+            let problem = self.problem(&error, origins);
             let is_new = problems.iter().all(|known| known.key != problem.key);
             if is_new {
                 problems.push(problem);
@@ -224,16 +226,13 @@ impl Locations {
                 // indices.
                 let list = path.iter().position(|name| name.parse::<usize>().is_ok());
                 let is_out = (is_new && remove(values, &path)) || list.is_some_and(|list| remove(values, &path[..list]));
-                let mut error = is_out.then(|| Figment::from(Serialized::defaults(&*values)))?.extract_lossy::<S>().err()?;
-                // The copy does not know where its values came from.
-                error.metadata = None;
-                Some(error)
+                is_out.then(|| Figment::from(Serialized::defaults(&*values)))?.extract_lossy::<S>().err()
             });
         }
         problems
     }
 
-    fn problem(&self, error: figment::Error) -> Problem {
+    fn problem(&self, error: &figment::Error, origins: &[figment::error::Origin]) -> Problem {
         // The error's path ends with an unknown key, but does not include a missing one.
         let unknown = matches!(&error.kind, Kind::UnknownField(name, _) if error.path.last() == Some(name));
         let path = &error.path[..error.path.len() - usize::from(unknown)];
@@ -250,9 +249,9 @@ impl Locations {
                 Problem { location, key: join(name), message: "missing".to_owned() }
             }
             kind => {
-                let location = match &error.metadata {
-                    Some(metadata) => self.in_layer(metadata, &parents),
-                    None => self.of(&parents),
+                let location = match origins {
+                    [origin] => self.in_layer(&origin.metadata, &parents),
+                    _ => self.of(&parents),
                 };
                 let message = match kind {
                     // The value is not quoted, because `cluster = "..."` may be a misplaced secret.

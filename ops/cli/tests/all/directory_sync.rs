@@ -32,9 +32,9 @@ impl Call<'_> {
     }
 }
 
-/// `strace` arguments for the calls that create, rename and sync directory entries.
+/// `strace` arguments for the calls that create, rename, remove and sync directory entries.
 fn tracing_into(file: &Path) -> [&str; 9] {
-    let calls = "trace=fsync,openat,/^(rename|mkdir)";
+    let calls = "trace=fsync,openat,/^(rename|mkdir|unlink)";
     ["-f", "-qq", "-y", "-e", calls, "-e", "status=successful", "-o", file.to_str().expect("it is text")]
 }
 
@@ -72,6 +72,7 @@ impl<'a> Names<'a> {
                 }
                 self.unsynced.insert(to.clone(), call.thread);
             }
+            [removed] if call.is("unlink") => _ = self.unsynced.remove(removed),
             [made] if call.is("mkdir") || call.text.contains("O_CREAT") => {
                 self.blob_files += usize::from(made.parent().is_some_and(|folder| folder.ends_with("blobs")));
                 self.unsynced.insert(made.clone(), call.thread);

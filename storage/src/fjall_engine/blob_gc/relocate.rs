@@ -1,9 +1,7 @@
-//! Blob relocation: a compaction filter that moves live values out of chosen blob files and syncs the blob directory.
+//! Blob relocation: a compaction filter that moves live values out of chosen blob files.
 //!
-//! fjall's own blob GC is disabled because it would rewrite all stale files in one compaction. fjall also syncs new blob files
-//! but not their directory. The filter covers both. Replacing a value with itself writes it to a new blob file, and `finish` runs
-//! after the last file is created but before the compaction commits. The filter also triggers early write-back of the
-//! compaction's output.
+//! fjall's own blob GC is disabled because it would rewrite all stale files in one compaction. Replacing a value with itself
+//! writes it to a new blob file. The filter also triggers early write-back of the compaction's output.
 //!
 //! fjall creates the filter on the compacting thread and passes no information about the compaction, so the filter is handed over
 //! in a thread-local.
@@ -12,9 +10,6 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io;
-use std::sync::mpsc::{Sender, channel};
 
 use bytes::Bytes;
 use fjall::AbstractTree;
@@ -52,20 +47,18 @@ thread_local! {
 }
 
 /// Runs one compaction of a keyspace on this thread, with the relocation filter installed.
-pub(in crate::fjall_engine) fn run<E: From<io::Error>>(
+pub(in crate::fjall_engine) fn run<T>(
     keyspace: &fjall::Keyspace,
     relocation: Relocation,
-    run_compaction: impl FnOnce() -> Result<(), E>,
-) -> Result<(), E> {
-    let (dir, (synced, outcome)) = (keyspace.path().join(BLOBS_DIR), channel());
-    let (tree, blobs_dir) = (keyspace.tree.clone(), File::open(&dir)?);
-    let (write_back, sst_write_back) = (WriteBack::new(dir, IoPriority::High), SstWriteBack::new(keyspace));
-    READY.set(Some(RelocationFilter { tree, relocation, write_back, sst_write_back, blobs_dir, synced }));
+    run_compaction: impl FnOnce() -> T,
+) -> T {
+    let write_back = WriteBack::new(keyspace.path().join(BLOBS_DIR), IoPriority::High);
+    let (tree, sst_write_back) = (keyspace.tree.clone(), SstWriteBack::new(keyspace));
+    READY.set(Some(RelocationFilter { tree, relocation, write_back, sst_write_back }));
     let result = run_compaction();
     // fjall does not take the filter if there was nothing to compact.
     READY.set(None);
-    result?;
-    Ok(outcome.try_recv().unwrap_or(Ok(()))?)
+    result
 }
 
 /// The factory that fjall calls to get each compaction's filter.
@@ -98,9 +91,6 @@ struct RelocationFilter {
     relocation: Relocation,
     write_back: WriteBack,
     sst_write_back: SstWriteBack,
-    blobs_dir: File,
-    /// `finish` cannot fail the compaction, so it sends the sync result to the caller.
-    synced: Sender<io::Result<()>>,
 }
 
 impl RelocationFilter {
@@ -129,9 +119,5 @@ impl CompactionFilter for RelocationFilter {
         };
         self.write_back.wrote(value.len());
         Ok(Verdict::ReplaceValue(value))
-    }
-
-    fn finish(self: Box<Self>) {
-        drop(self.synced.send(self.blobs_dir.sync_all()));
     }
 }

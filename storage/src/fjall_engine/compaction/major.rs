@@ -27,9 +27,9 @@ use super::worker::{has_idle_strategy, levels_of};
 use crate::engine::{CompactionOutcome, EngineError, Keyspace};
 use crate::fjall_engine::blob_gc::relocate::{self, Files, Relocation};
 use crate::fjall_engine::blob_gc::small_files::small_file_bytes;
+use crate::fjall_engine::integrity::file_trailer::Fields;
 use crate::fjall_engine::integrity::verify_marker::Failure;
-use crate::fjall_engine::seqno_floor::version_on_disk;
-use crate::fjall_engine::{DUMMY_KEY, FjallKeyspace, is_corruption, system_error};
+use crate::fjall_engine::{CURRENT_NAME, DUMMY_KEY, FjallKeyspace, is_corruption, system_error};
 use crate::fs;
 
 /// A pass may always relocate this multiple of the SST bytes that it writes.
@@ -109,8 +109,8 @@ fn is_unexpected_eof(error: &std::io::Error) -> bool {
 /// pointer was updated. fjall's next change would overwrite that manifest, and on a full disk would leave it half written.
 fn is_ahead_on_disk(keyspace: &FjallKeyspace) -> bool {
     // Read the disk first: `current_version` waits for any change in progress.
-    let on_disk = version_on_disk(keyspace.raw.path());
-    !on_disk.is_ok_and(|on_disk| on_disk <= keyspace.raw.tree.current_version().id())
+    let on_disk = std::fs::read(keyspace.raw.path().join(CURRENT_NAME)).ok().and_then(|current| Fields(&current).number());
+    on_disk.is_none_or(|on_disk| on_disk > keyspace.raw.tree.current_version().id())
 }
 
 fn passes(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> fjall::Result<CompactionOutcome> {

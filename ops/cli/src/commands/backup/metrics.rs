@@ -29,7 +29,7 @@ pub(super) async fn listen(address: Option<&str>) -> anyhow::Result<Option<TcpLi
 }
 
 pub(super) async fn serve(listener: Option<TcpListener>, status: watch::Receiver<Status>) -> Infallible {
-    let Some(listener) = listener else { return std::future::pending().await };
+    let Some(listener) = listener else { std::future::pending().await };
     let (started, mut connections) = (Instant::now(), JoinSet::new());
     loop {
         if connections.len() == CONNECTIONS_MAX {
