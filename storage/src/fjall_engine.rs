@@ -27,7 +27,7 @@ use compaction::space_check::{FREE_BYTES_MIN, FreeSpace};
 use compaction::worker::CompactionWorker;
 use integrity::open_checks::{OpenCheckError, is_bad_sector};
 use integrity::verify_marker::{Failure, FirstFailure, VerifyMarker};
-use write_back::WriteBack;
+use write_back::{SstWriteBack, WriteBack};
 
 mod blob_gc;
 mod compaction;
@@ -437,11 +437,13 @@ impl Keyspace for FjallKeyspace {
             return Ok(());
         }
         compaction::run_limit::enforce(self)?;
+        let mut sst_write_back = SstWriteBack::new(&self.raw);
         let mut ingestion = self.raw.start_ingestion().map_err(self.shared.failed("start ingestion"))?;
         let mut ascending = Ascending::default();
         let mut write_back = WriteBack::new(self.blobs_dir(), priority);
         for (key, value) in run {
             ascending.check(&key)?;
+            sst_write_back.wrote();
             match value {
                 Some(value) => {
                     write_back.wrote(value.len());

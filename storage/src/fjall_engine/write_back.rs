@@ -1,4 +1,4 @@
-//! Early write-back: uses `sync_file_range` to start writing the newest blob file and a compaction's SSTs before their fsync.
+//! Early write-back: uses `sync_file_range` to start writing the newest blob file and SSTs before their fsync.
 //!
 //! Without it, a flush leaves megabytes for its final fsync, and the WAL's small fsyncs queue behind them. That raised their
 //! measured p99 from 2 ms to 14 ms. A checkpoint is gigabytes that arrive as fast as they are accepted, so it is written back one
@@ -74,18 +74,18 @@ impl WriteBack {
     }
 }
 
-/// Write-back for the SSTs of one compaction.
+/// Write-back for the SSTs of one ingestion or compaction.
 pub(super) struct SstWriteBack {
     tree: AnyTree,
     dir: PathBuf,
-    /// The first SST id not yet examined. The compaction's ids are interleaved with those of flushes.
+    /// The first SST id not yet examined. The ids of compactions and flushes are interleaved.
     next: u64,
     watched: Vec<u64>,
     rows: usize,
 }
 
 impl SstWriteBack {
-    /// Call this just before the compaction starts.
+    /// Call this just before it starts.
     pub(super) fn new(keyspace: &fjall::Keyspace) -> Self {
         let (tree, dir) = (keyspace.tree.clone(), keyspace.path().join(SSTS_DIR));
         Self { next: tree.next_table_id(), tree, dir, watched: Vec::new(), rows: 0 }
