@@ -102,7 +102,7 @@ impl Contender for Cairn {
     async fn start(&self, dir: &Path) -> Result<Arc<dyn System>> {
         let binary = self.binary.clone().context("no binary")?;
         let launcher = Launcher { binary, settings: self.settings.clone(), dir: dir.to_owned(), cluster_id: Uuid::new_v4() };
-        let nodes: Vec<_> = (1..).zip(free_ports(6)?.chunks_exact(2)).map(|(id, ports)| Addresses::new(id, ports)).collect();
+        let nodes: Vec<_> = (1..).zip(free_ports(6)?.as_chunks::<2>().0).map(|(id, ports)| Addresses::new(id, ports)).collect();
         let mut cluster = Cluster {
             servers: nodes.iter().map(|node| launcher.start(node, &nodes)).collect::<Result<_>>()?,
             data_dirs: nodes.iter().map(|node| launcher.data_dir(node)).collect(),
