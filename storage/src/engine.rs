@@ -277,6 +277,11 @@ pub trait Engine: Send + Sync {
         0
     }
 
+    /// The bytes of keys and inline values that background compactions have read since the engine was opened. Never blocks.
+    fn compacted_bytes_total(&self) -> u64 {
+        0
+    }
+
     /// Returns the free space in bytes, or `u64::MAX` if it is unbounded.
     ///
     /// # Errors

@@ -76,6 +76,8 @@ pub struct FjallSettings {
     /// A keyspace with more SST bytes than this gets its major compaction level by level, so that background compaction can
     /// continue.
     pub one_step_bytes_max: u64,
+    /// A background compaction of more SST bytes than this is *long*: others continue meanwhile, and major compactions wait.
+    pub short_compaction_bytes_max: u64,
     /// The maximum blob bytes that one pass of a major compaction or blob GC relocates. Each pass rewrites all SSTs, so the limit
     /// is raised to a multiple of their size if that is larger.
     pub pass_relocation_bytes_max: u64,
@@ -92,6 +94,7 @@ impl Default for FjallSettings {
             staleness: 0.25,
             blob_file_bytes: 64 * 1024 * 1024,
             one_step_bytes_max: 256 * 1024 * 1024,
+            short_compaction_bytes_max: 256 * 1024 * 1024,
             pass_relocation_bytes_max: 512 * 1024 * 1024,
             is_compressed: false,
             open_files_max: 512,
@@ -120,20 +123,29 @@ pub struct FjallEngine {
 /// State shared by all keyspaces of an engine.
 struct Shared {
     keyspaces_dir: PathBuf,
-    space: Arc<FreeSpace>,
+    space: FreeSpace,
     /// Each open view holds a clone, so the reference count tracks them.
     view_count: Arc<()>,
-    /// Held during a major compaction or blob GC.
+    /// Held during a major compaction, a blob GC or a long background compaction.
     compacting: Mutex<()>,
     /// Directories of dropped keyspaces. fjall tracks these too, but behind a lock that it holds during fsync.
     dropped: Mutex<BTreeSet<PathBuf>>,
     verify_marker: VerifyMarker,
-    first_failure: Arc<FirstFailure>,
+    first_failure: FirstFailure,
 }
 
 impl Shared {
     fn has_open_view(&self) -> bool {
         Arc::strong_count(&self.view_count) > 1
+    }
+
+    fn try_lock_compacting(&self) -> Option<MutexGuard<'_, ()>> {
+        match self.compacting.try_lock() {
+            Ok(guard) => Some(guard),
+            Err(TryLockError::WouldBlock) => None,
+            // The lock guards no data, so poisoning is harmless.
+            Err(TryLockError::Poisoned(guard)) => Some(guard.into_inner()),
+        }
     }
 
     fn dropped(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
@@ -195,18 +207,16 @@ impl FjallEngine {
         sync_dir(dir)?;
         sync_dir(parent(dir))?;
         verify_marker.clear();
-        let space = Arc::new(FreeSpace::from_os());
-        let first_failure = Arc::default();
-        let compactor = CompactionWorker::start(database.clone(), Arc::clone(&space), Arc::clone(&first_failure));
         let shared = Arc::new(Shared {
             keyspaces_dir,
-            space,
+            space: FreeSpace::from_os(),
             view_count: Arc::default(),
             compacting: Mutex::new(()),
             dropped: Mutex::default(),
             verify_marker,
-            first_failure,
+            first_failure: FirstFailure::default(),
         });
+        let compactor = CompactionWorker::start(database.clone(), Arc::clone(&shared), settings.short_compaction_bytes_max);
         let compactor =
             Arc::new(compactor.map_err(|error| EngineError::Unopenable { location: location(), reason: error.to_string() })?);
         Ok(Self { database, settings, shared, compactor, has_quarantined: false })
@@ -376,6 +386,10 @@ impl Engine for FjallEngine {
         self.has_quarantined.into()
     }
 
+    fn compacted_bytes_total(&self) -> u64 {
+        self.compactor.compacted_bytes()
+    }
+
     fn free_bytes(&self) -> Result<u64, EngineError> {
         Ok(self.shared.space.free_bytes(&self.shared.keyspaces_dir))
     }
@@ -517,7 +531,7 @@ impl Keyspace for FjallKeyspace {
     fn is_compaction_blocked(&self) -> bool {
         // The single compaction worker blocks on a keyspace that is in a one-step major compaction, which delays all other
         // keyspaces too. In a level-by-level major compaction, L0 waits for the first steps.
-        matches!(self.shared.compacting.try_lock(), Err(TryLockError::WouldBlock))
+        self.shared.try_lock_compacting().is_none()
     }
 }
 

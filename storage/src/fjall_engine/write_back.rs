@@ -173,7 +173,7 @@ mod tests {
         assert_eq!(watched(), [first + 1], "the first SST is committed");
         let next = File::options().write(true).open(dir.join((first + 1).to_string())).expect("is there");
         next.set_len(SST_FULL_BYTES).expect("grows");
-        assert_eq!(watched(), [], "the second is full");
+        assert!(watched().is_empty(), "the second is full");
     }
 
     #[test]

@@ -10,6 +10,9 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use fjall::AbstractTree;
@@ -18,8 +21,8 @@ use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Verdict};
 use lsm_tree::{AnyTree, SeqNo};
 
 use crate::engine::IoPriority;
-use crate::fjall_engine::BLOBS_DIR;
 use crate::fjall_engine::write_back::{SstWriteBack, WriteBack};
+use crate::fjall_engine::{BLOBS_DIR, system_error};
 use crate::keys::varint;
 
 /// A set of blob file ids.
@@ -32,13 +35,24 @@ pub(in crate::fjall_engine) struct Relocation {
     /// If set, an unreadable value is left in place. Failing the compaction would stop the node after every restart, which would
     /// also prevent rescuing the remaining data.
     pub is_best_effort: bool,
+    /// Once this is true, the compaction fails with an error that [`is_abandoned`]. The next open deletes its output.
+    pub is_abandoned: Option<Arc<AtomicBool>>,
 }
 
 impl Relocation {
     /// Mandatory relocation out of files whose space is to be reclaimed.
     pub(in crate::fjall_engine) fn out_of(emptied: &Files) -> Self {
-        Self { emptied: emptied.clone(), is_best_effort: false }
+        Self { emptied: emptied.clone(), ..Self::default() }
     }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the compaction was abandoned")]
+struct Abandoned;
+
+/// Whether a compaction ended because of [`Relocation::is_abandoned`].
+pub(in crate::fjall_engine) fn is_abandoned(error: &fjall::Error) -> bool {
+    system_error(error).and_then(io::Error::get_ref).is_some_and(|cause| cause.is::<Abandoned>())
 }
 
 thread_local! {
@@ -105,6 +119,9 @@ impl RelocationFilter {
 
 impl CompactionFilter for RelocationFilter {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
+        if self.relocation.is_abandoned.as_ref().is_some_and(|is_abandoned| is_abandoned.load(Ordering::Relaxed)) {
+            return Err(io::Error::other(Abandoned).into());
+        }
         self.sst_write_back.wrote();
         let may_relocate = !self.relocation.emptied.is_empty() && item.is_indirection();
         if !may_relocate || !self.file_of(item.key())?.is_some_and(|file| self.relocation.emptied.contains(&file)) {

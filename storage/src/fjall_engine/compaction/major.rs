@@ -16,20 +16,19 @@
 
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError, TryLockError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use fjall::{AbstractTree, Error};
 
 use super::space_check::{Estimate, FREE_BYTES_MIN, StaleFile, small_files, stale_files};
-use super::worker::{has_idle_strategy, levels_of};
+use super::worker::{has_idle_strategy, ingest_dummy, levels_of};
 use crate::engine::{CompactionOutcome, EngineError, Keyspace};
 use crate::fjall_engine::blob_gc::relocate::{self, Files, Relocation};
 use crate::fjall_engine::blob_gc::small_files::small_file_bytes;
 use crate::fjall_engine::integrity::file_trailer::Fields;
 use crate::fjall_engine::integrity::verify_marker::Failure;
-use crate::fjall_engine::{CURRENT_NAME, DUMMY_KEY, FjallKeyspace, is_corruption, system_error};
+use crate::fjall_engine::{CURRENT_NAME, FjallKeyspace, is_corruption, system_error};
 use crate::fs;
 
 /// A pass may always relocate this multiple of the SST bytes that it writes.
@@ -62,7 +61,7 @@ pub(in crate::fjall_engine) fn compact(
     run_exclusive(keyspace, || passes(keyspace, is_wanted))
 }
 
-/// Runs `passes` unless another major compaction or blob GC is running. They are exclusive because each checks free space only
+/// Runs `passes` unless another major compaction, a blob GC or a long compaction is running. They are exclusive because each checks free space only
 /// against its own needs.
 ///
 /// Corruption postpones the work and is reported by [`Keyspace::check`] and the next ingestion, so that a node without a quorum
@@ -75,12 +74,7 @@ pub(in crate::fjall_engine) fn run_exclusive(
     if let Err(failure) = keyspace.check_with_fjall() {
         return Ok(postponed(&failure.to_string()));
     }
-    let _guard = match keyspace.shared.compacting.try_lock() {
-        Ok(guard) => guard,
-        Err(TryLockError::WouldBlock) => return Ok(CompactionOutcome::Busy),
-        // The lock guards no data, so poisoning is harmless.
-        Err(TryLockError::Poisoned(guard)) => guard.into_inner(),
-    };
+    let Some(_guard) = keyspace.shared.try_lock_compacting() else { return Ok(CompactionOutcome::Busy) };
     if keyspace.shared.has_open_view() {
         return Ok(CompactionOutcome::Busy);
     }
@@ -313,9 +307,7 @@ fn advance_gc_watermark(keyspace: &FjallKeyspace) -> fjall::Result<bool> {
     for pause_ms in READER_BACKOFF_MS.into_iter().take_while(|_| !keyspace.shared.has_open_view()) {
         #[expect(clippy::disallowed_methods, reason = "waits for reads on other threads, which the simulation does not have")]
         std::thread::sleep(Duration::from_millis(pause_ms));
-        let mut ingestion = keyspace.raw.start_ingestion()?;
-        ingestion.write_tombstone(Bytes::from_static(&DUMMY_KEY))?;
-        ingestion.finish()?;
+        ingest_dummy(&keyspace.raw)?;
         if readers.get_seqno_safe_to_gc() >= before {
             return Ok(true);
         }

@@ -9,20 +9,22 @@
 //!   next major compaction.
 //!
 //! A major compaction of a large keyspace takes minutes, and L0 must still be compacted during that time. It therefore reserves
-//! the levels that it has yet to process, and this thread keeps working above them.
+//! the levels that it has yet to process, and this thread keeps working above them. A *long* background compaction does the same
+//! with its output level, and a substitute thread serves the queue until it ends.
 //!
 //! Invariants
-//! - The thread runs one compaction at a time, and serves keyspaces round-robin.
-//! - It never touches a reserved level.
+//! - One thread at a time serves the queue, one compaction at a time and round-robin. It never touches a reserved level.
+//! - Long and major compactions exclude each other, so there is at most one reservation.
 //! - No compaction starts without [free space](super::space_check). The levels above it are still compacted, and it is retried
 //!   until there is space.
-//! - After a failure no further compaction runs, and [`FirstFailure`] holds the error.
+//! - After a failure no further compaction runs, and [`Shared::first_failure`] holds the error.
 //! - A keyspace created with another strategy is left to fjall's worker.
 
 use std::collections::VecDeque;
 use std::ops::{Range, RangeInclusive};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -31,17 +33,16 @@ use fjall::{AbstractTree, Database};
 use lsm_tree::compaction::{CompactionStrategy, Leveled, MoveDown, PullDown};
 
 use super::picker::{FILE_BYTES, LEVELS, Levels, Task};
-use super::space_check::FreeSpace;
-use crate::fjall_engine::BACKGROUND_COMPACTION;
 use crate::fjall_engine::blob_gc::relocate::{self, Files, Relocation};
 use crate::fjall_engine::blob_gc::small_files::pick_small_files;
 use crate::fjall_engine::drop_keyspace::close_files;
-use crate::fjall_engine::integrity::verify_marker::FirstFailure;
+use crate::fjall_engine::{BACKGROUND_COMPACTION, DUMMY_KEY, Shared};
 
 /// Larger than any real level.
 const NEVER_BYTES: f32 = 1e18;
-/// How often an idle worker retries compactions that lack free space.
-const SPACE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const THREAD_NAME: &str = "cairn-merges";
+/// How often an idle worker retries postponed compactions.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The strategy that keyspaces are created with. It never triggers.
 pub(in crate::fjall_engine) fn idle_strategy() -> Leveled {
@@ -67,29 +68,33 @@ fn strategy_for(full_depth: Option<usize>) -> Leveled {
     Leveled::default().with_l0_threshold(u8::MAX).with_table_target_size(FILE_BYTES).with_level_ratio_policy(ratios.collect())
 }
 
-/// Handle to the compaction thread. Dropping it waits for the running compaction.
+/// Handle to the compaction thread. Dropping it abandons a long compaction, and waits for any other.
 pub(in crate::fjall_engine) struct CompactionWorker {
     queue: Arc<Queue>,
     thread: Option<JoinHandle<()>>,
 }
 
 struct Queue {
-    space: Arc<FreeSpace>,
+    shared: Arc<Shared>,
+    /// A compaction that writes more is long, if it leaves room for L0.
+    short_bytes_max: u64,
     state: Mutex<State>,
     changed: Condvar,
+    /// Set only while `state` is locked.
+    is_stopped: Arc<AtomicBool>,
+    compacted_bytes: AtomicU64,
 }
 
 #[derive(Default)]
 struct State {
     /// Contains each keyspace at most once.
     waiting: VecDeque<fjall::Keyspace>,
-    /// Keyspaces whose compaction lacked free space.
+    /// Keyspaces whose compaction lacked free space, or had to wait for a long or major one.
     postponed: Vec<fjall::Keyspace>,
     /// The keyspace that the thread is working on.
     running: Option<PathBuf>,
     /// The keyspace and highest level of the current [`Reservation`].
     reserved: Option<(PathBuf, usize)>,
-    is_stopped: bool,
 }
 
 impl State {
@@ -124,22 +129,24 @@ impl<'a> Reservation<'a> {
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         self.queue.lock().reserved = None;
+        self.queue.changed.notify_all();
         self.queue.schedule(self.keyspace);
     }
 }
 
 impl CompactionWorker {
     /// Starts the thread, which inherits the caller's priority.
-    pub(in crate::fjall_engine) fn start(
-        database: Database,
-        space: Arc<FreeSpace>,
-        first_failure: Arc<FirstFailure>,
-    ) -> std::io::Result<Self> {
-        let queue = Arc::new(Queue { space, state: Mutex::default(), changed: Condvar::new() });
+    pub(in crate::fjall_engine) fn start(database: Database, shared: Arc<Shared>, short_bytes_max: u64) -> std::io::Result<Self> {
+        let (state, changed, is_stopped, compacted_bytes) = Default::default();
+        let queue = Arc::new(Queue { shared, short_bytes_max, state, changed, is_stopped, compacted_bytes });
         let served = Arc::clone(&queue);
-        let thread =
-            std::thread::Builder::new().name("cairn-merges".to_owned()).spawn(move || served.serve(&database, &first_failure))?;
+        let thread = std::thread::Builder::new().name(THREAD_NAME.to_owned()).spawn(move || served.serve(&database, |_| true))?;
         Ok(Self { queue, thread: Some(thread) })
+    }
+
+    /// The SST bytes that background compactions have read so far.
+    pub(in crate::fjall_engine) fn compacted_bytes(&self) -> u64 {
+        self.queue.compacted_bytes.load(Ordering::Relaxed)
     }
 
     /// Queues the keyspace if a compaction is due.
@@ -184,7 +191,7 @@ impl CompactionWorker {
         keyspace: &fjall::Keyspace,
     ) -> lsm_tree::Result<()> {
         let _reservation = Reservation::of_all_levels(&self.queue, keyspace);
-        if self.queue.space.suffices_for(keyspace, Task::Full { from: 1, into: 1 }) {
+        if self.queue.shared.space.suffices_for(keyspace, Task::Full { from: 1, into: 1 }) {
             run_compaction(database, keyspace, full(1, 1))
         } else {
             delete_obsolete_files(database, keyspace)
@@ -200,8 +207,7 @@ impl CompactionWorker {
 
     /// Prevents further compactions from starting.
     pub(in crate::fjall_engine) fn stop(&self) {
-        self.queue.lock().is_stopped = true;
-        self.queue.changed.notify_all();
+        self.queue.stop();
     }
 }
 
@@ -217,28 +223,35 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn stop(&self) {
+        let _state = self.lock();
+        self.is_stopped.store(true, Ordering::Relaxed);
+        self.changed.notify_all();
+    }
+
     fn schedule(&self, keyspace: &fjall::Keyspace) {
-        if levels_of(keyspace).due().next().is_none() || !has_idle_strategy(keyspace) {
+        let due = levels_of(keyspace).due(LEVELS, || self.shared.space.free_bytes(keyspace.path()));
+        if due.is_empty() || !has_idle_strategy(keyspace) {
             return;
         }
         self.lock().add_waiting(keyspace);
         self.changed.notify_all();
     }
 
-    /// Waits for the next keyspace and returns it with its highest reserved level. Returns `None` once stopped.
-    fn next(&self) -> Option<(fjall::Keyspace, usize)> {
-        let is_idle = |state: &mut State| state.waiting.is_empty() && !state.is_stopped;
+    /// Waits for the next keyspace and returns it with its highest reserved level. Returns `None` once stopped, or no longer needed.
+    fn next(&self, is_needed: fn(&State) -> bool) -> Option<(fjall::Keyspace, usize)> {
+        let goes_on = |state: &State| is_needed(state) && !self.is_stopped.load(Ordering::Relaxed);
+        let is_idle = |state: &mut State| state.waiting.is_empty() && goes_on(state);
         let mut state = self.lock();
         if state.waiting.is_empty() && !state.postponed.is_empty() {
-            state =
-                self.changed.wait_timeout_while(state, SPACE_RETRY_INTERVAL, is_idle).unwrap_or_else(PoisonError::into_inner).0;
+            state = self.changed.wait_timeout_while(state, RETRY_INTERVAL, is_idle).unwrap_or_else(PoisonError::into_inner).0;
             // Requeue these even if another keyspace ended the wait early, or they could starve.
             for keyspace in std::mem::take(&mut state.postponed) {
                 state.add_waiting(&keyspace);
             }
         }
         let mut state = self.changed.wait_while(state, is_idle).unwrap_or_else(PoisonError::into_inner);
-        let keyspace = if state.is_stopped { None } else { state.waiting.pop_front() }?;
+        let keyspace = if goes_on(&state) { state.waiting.pop_front() } else { None }?;
         state.postponed.retain(|postponed| postponed.path() != keyspace.path());
         state.running = Some(keyspace.path().to_owned());
         let reserved = state.reserved.as_ref().filter(|(path, _)| path == keyspace.path()).map_or(LEVELS, |(_, level)| *level);
@@ -250,76 +263,114 @@ impl Queue {
         self.changed.notify_all();
     }
 
-    fn serve(&self, database: &Database, first_failure: &FirstFailure) {
+    fn serve(&self, database: &Database, is_needed: fn(&State) -> bool) {
         let served = catch_unwind(AssertUnwindSafe(|| {
-            while let Some((keyspace, reserved)) = self.next() {
-                match compact_once(database, &self.space, &keyspace, reserved)? {
+            while let Some((keyspace, reserved)) = self.next(is_needed) {
+                match self.compact_once(database, &keyspace, reserved)? {
                     _ if !database.keyspace_exists(keyspace.name()) => close_files(&keyspace),
                     TaskOutcome::One => self.schedule(&keyspace),
-                    TaskOutcome::NoSpace => self.lock().postponed.push(keyspace),
+                    TaskOutcome::Postponed => self.lock().postponed.push(keyspace),
                     TaskOutcome::NoneDue => {}
                 }
                 self.finish_keyspace();
             }
-            Ok::<_, lsm_tree::Error>(())
+            Ok::<_, fjall::Error>(())
         }));
-        match served {
-            Ok(Ok(())) => {}
+        let failure = match served {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) if relocate::is_abandoned(&error) => None,
             Ok(Err(error)) => {
                 tracing::error!(%error, "background compaction failed");
-                first_failure.record(BACKGROUND_COMPACTION, fjall::Error::Storage(error));
+                Some(error)
             }
             // The panic hook has already reported the panic.
-            Err(_) => first_failure.record(BACKGROUND_COMPACTION, fjall::Error::Poisoned),
-        }
+            Err(_) => Some(fjall::Error::Poisoned),
+        };
+        failure.into_iter().for_each(|error| self.shared.first_failure.record(BACKGROUND_COMPACTION, error));
+        self.stop();
         self.finish_keyspace();
+    }
+
+    /// Runs the first due compaction above the reserved levels that can start, and for which fjall finds input files.
+    fn compact_once(&self, database: &Database, keyspace: &fjall::Keyspace, reserved: usize) -> fjall::Result<TaskOutcome> {
+        let (before, space) = (levels_of(keyspace), &self.shared.space);
+        for task in before.due(reserved, || space.free_bytes(keyspace.path())) {
+            let bytes = before.written_bytes(task);
+            let is_long = task.leaves_room() && bytes > self.short_bytes_max;
+            let has_space = space.suffices_for(keyspace, task);
+            let exclusive = if is_long && has_space { self.shared.try_lock_compacting() } else { None };
+            if !has_space || is_long && exclusive.is_none() {
+                tracing::debug!(keyspace = &**keyspace.name(), ?task, has_space, "background compaction is postponed");
+                delete_obsolete_files(database, keyspace)?;
+                let above = self.compact_once(database, keyspace, *task.levels().end())?;
+                return Ok(if matches!(above, TaskOutcome::One) { above } else { TaskOutcome::Postponed });
+            }
+            match task {
+                Task::Full { from, into } => {
+                    let selection = pick_small_files(keyspace, from..=into)?;
+                    let has_space = space.for_writing(keyspace, bytes).suffices_with(selection.bytes);
+                    let emptied = if has_space { selection.files } else { Files::new() };
+                    let relocation = Relocation { emptied, is_best_effort: true, is_abandoned: None };
+                    if !is_long {
+                        compact_levels(database, keyspace, from..=into, relocation)?;
+                    } else if stack_onto(database, keyspace, from..into, into)? {
+                        self.compact_long(database, keyspace, into, relocation)?;
+                    }
+                }
+                Task::Partial { from } => {
+                    run_compaction(database, keyspace, Arc::new(strategy_for(before.top().map(|top| from - top))))?;
+                }
+                Task::Move { from, into } => drop(stack_onto(database, keyspace, from..from + 1, into)?),
+            }
+            if levels_of(keyspace) != before {
+                self.compacted_bytes.fetch_add(bytes, Ordering::Relaxed);
+                return Ok(TaskOutcome::One);
+            }
+        }
+        Ok(TaskOutcome::NoneDue)
+    }
+
+    /// Merges the runs of `level` while a substitute serves the queue. The caller holds [`Shared::compacting`].
+    fn compact_long(
+        &self,
+        database: &Database,
+        keyspace: &fjall::Keyspace,
+        level: usize,
+        relocation: Relocation,
+    ) -> fjall::Result<()> {
+        std::thread::scope(|scope| {
+            self.finish_keyspace();
+            let reservation = Reservation { queue: self, keyspace };
+            reservation.release_above(level);
+            let substitute = || self.serve(database, |state| state.reserved.is_some());
+            std::thread::Builder::new().name(THREAD_NAME.to_owned()).spawn_scoped(scope, substitute)?;
+            let relocation = Relocation { is_abandoned: Some(Arc::clone(&self.is_stopped)), ..relocation };
+            compact_and_relocate(database, keyspace, full(level, level), relocation)?;
+            // The input may be as large as the keyspace, and must not wait for the next compaction.
+            ingest_dummy(keyspace)?;
+            Ok(delete_obsolete_files(database, keyspace)?)
+        })
     }
 }
 
 pub(in crate::fjall_engine) fn levels_of(keyspace: &fjall::Keyspace) -> Levels {
     let version = keyspace.tree.current_version();
     let bytes = std::array::from_fn(|level| version.level(level).map_or(0, |level| level.size()));
-    let stacked = (1..LEVELS).find(|level| version.level(*level).is_some_and(|level| level.run_count() > 1));
+    let stacked = std::array::from_fn(|level| level > 0 && version.level(level).is_some_and(|level| level.run_count() > 1));
     Levels { runs: version.l0().run_count(), stacked, bytes }
 }
 
 enum TaskOutcome {
     One,
-    NoSpace,
+    Postponed,
     NoneDue,
 }
 
-/// Runs the first due compaction above the reserved levels that has enough free space and for which fjall finds input files.
-fn compact_once(
-    database: &Database,
-    space: &FreeSpace,
-    keyspace: &fjall::Keyspace,
-    reserved: usize,
-) -> lsm_tree::Result<TaskOutcome> {
-    let before = levels_of(keyspace);
-    for task in before.due_above(reserved) {
-        if !space.suffices_for(keyspace, task) {
-            tracing::debug!(keyspace = &**keyspace.name(), ?task, "background compaction is waiting for free space");
-            delete_obsolete_files(database, keyspace)?;
-            let above = compact_once(database, space, keyspace, *task.levels().end())?;
-            return Ok(if matches!(above, TaskOutcome::One) { above } else { TaskOutcome::NoSpace });
-        }
-        match task {
-            Task::Full { from, into } => {
-                let selection = pick_small_files(keyspace, from..=into)?;
-                let has_space = space.for_writing(keyspace, before.written_bytes(task)).suffices_with(selection.bytes);
-                let emptied = if has_space { selection.files } else { Files::new() };
-                compact_levels(database, keyspace, from..=into, Relocation { emptied, is_best_effort: true })?;
-            }
-            Task::Partial { from } => {
-                run_compaction(database, keyspace, Arc::new(strategy_for(before.top().map(|top| from - top))))?
-            }
-        }
-        if levels_of(keyspace) != before {
-            return Ok(TaskOutcome::One);
-        }
-    }
-    Ok(TaskOutcome::NoneDue)
+/// Adds a run with one tombstone. fjall advances its GC watermark only when an ingestion finishes.
+pub(super) fn ingest_dummy(keyspace: &fjall::Keyspace) -> fjall::Result<()> {
+    let mut ingestion = keyspace.start_ingestion()?;
+    ingestion.write_tombstone(DUMMY_KEY)?;
+    ingestion.finish()
 }
 
 /// Deletes obsolete files that have had no reader since before the last ingestion, as fjall does after each compaction.

@@ -6,13 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use bytes::Bytes;
 use fjall::LsmError;
 
 use super::*;
 use crate::engine::{Engine, Keyspace};
 use crate::fjall_engine::compaction::space_check::FREE_BYTES_MIN;
 use crate::fjall_engine::tests::database_with_one_row;
-use crate::fjall_engine::{CURRENT_NAME, FjallEngine, FjallSettings, SSTS_DIR};
+use crate::fjall_engine::{CURRENT_NAME, DUMMY_KEY, FjallEngine, FjallSettings, SSTS_DIR};
 
 /// Opens a database whose free space the test controls. It starts at 0.
 fn open_with_free(dir: &Path) -> (FjallEngine, Arc<AtomicU64>) {

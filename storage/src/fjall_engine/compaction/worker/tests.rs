@@ -40,7 +40,7 @@ impl Harness {
     }
 
     fn within(dir: tempfile::TempDir, options: impl FnOnce(&FjallEngine) -> KeyspaceCreateOptions) -> Self {
-        let settings = FjallSettings { one_step_bytes_max: 0, ..FjallSettings::default() };
+        let settings = FjallSettings { one_step_bytes_max: 0, short_compaction_bytes_max: 0, ..FjallSettings::default() };
         let engine = FjallEngine::open(dir.path(), settings).expect("opens");
         let raw = engine.database.keyspace(NAME, || options(&engine)).expect("opens");
         Self { keyspace: engine.open(NAME).expect("opens"), raw, engine, rows: BTreeMap::new(), runs: 0, dir }
@@ -71,7 +71,11 @@ impl Harness {
     }
 
     async fn compacted(&self) {
-        self.until("no compaction is due", |harness| harness.levels().due().next().is_none()).await;
+        self.until("no compaction is due", |harness| {
+            let is_idle = harness.engine.shared.try_lock_compacting().is_some();
+            is_idle && harness.levels().due(LEVELS, || u64::MAX).is_empty()
+        })
+        .await;
     }
 
     fn levels(&self) -> Levels {
@@ -90,6 +94,12 @@ impl Harness {
             assert_eq!(self.keyspace.get(key).expect("reads").as_ref(), Some(value), "{:?}", self.levels());
         }
     }
+}
+
+/// Waits for any long compaction first.
+fn major_compact(keyspace: &dyn Keyspace) {
+    let mut outcomes = std::iter::repeat_with(|| keyspace.compact(&|| true));
+    assert_eq!(outcomes.find(|outcome| *outcome != Ok(CompactionOutcome::Busy)), Some(Ok(CompactionOutcome::Done)));
 }
 
 #[tokio::test]
@@ -120,7 +130,7 @@ async fn newest_row_wins_across_levels_and_major_compaction() {
         }
     }
     assert!(top_min <= LEVELS - 3, "three levels were in use");
-    assert_eq!(harness.keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
+    major_compact(&*harness.keyspace);
     assert_eq!(harness.levels().top(), Some(LEVELS - 1));
     harness.check();
 }
@@ -208,7 +218,7 @@ async fn views_keep_their_values_while_blob_files_are_merged() {
     for (flush, view) in (0..).zip(views) {
         assert_eq!(view.get(b"kz"), Ok(Some(value(flush))));
     }
-    assert_eq!(harness.keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
+    major_compact(&*harness.keyspace);
     harness.reopened().check();
 }
 
@@ -240,7 +250,7 @@ async fn failing_free_space_query_does_not_fail_compactions() {
         harness.ingest(0..10, |_| false);
     }
     harness.compacted().await;
-    assert_eq!(harness.keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
+    major_compact(&*harness.keyspace);
     harness.check();
 }
 
@@ -250,14 +260,14 @@ async fn concurrent_major_and_background_compactions_lose_and_resurrect_no_rows(
     harness.ingest(0..4_000, |_| false);
     let keyspace = Arc::clone(&harness.keyspace);
     std::thread::scope(|scope| {
-        let compacting = scope.spawn(|| (0..6).map(|_| keyspace.compact(&|| true)).collect::<Vec<_>>());
+        let compacting = scope.spawn(|| (0..6).for_each(|_| major_compact(&*keyspace)));
         for run in (0..200).take_while(|run| *run < 40 || !compacting.is_finished()) {
             harness.ingest((run * 37 % 100..4_000).step_by(50), |key| (key / 50 + run) % 3 == 0);
             if run % 10 == 9 {
                 harness.check();
             }
         }
-        assert_eq!(compacting.join().expect("does not panic"), vec![Ok(CompactionOutcome::Done); 6]);
+        compacting.join().expect("does not panic");
     });
     drop(keyspace);
     harness.compacted().await;
@@ -297,7 +307,7 @@ fn four_level_compaction_writes_one_sst() {
     let files_before = harness.raw.tree.next_table_id();
     compact_levels(&harness.engine.database, &harness.raw, 0..=6, Relocation::default()).expect("merges");
     let levels = harness.levels();
-    assert_eq!((levels.runs, levels.top(), levels.stacked), (0, Some(6), None));
+    assert_eq!((levels.runs, levels.top(), levels.stacked), (0, Some(6), [false; LEVELS]));
     assert_eq!(harness.raw.tree.next_table_id(), files_before + 1);
     harness.check();
 }
@@ -307,22 +317,68 @@ async fn interrupted_four_level_compaction_keeps_rows_and_is_repaired() {
     for stacked_levels in [5..6, 1..6] {
         let harness = four_levels();
         assert!(stack_onto(&harness.engine.database, &harness.raw, stacked_levels, 6).expect("moves"));
-        assert_eq!(harness.levels().stacked, Some(6));
+        assert!(harness.levels().stacked[6]);
         harness.check();
         let harness = harness.reopened();
         harness.check();
         harness.compacted().await;
-        assert_eq!(harness.levels().stacked, None);
+        assert_eq!(harness.levels().stacked, [false; LEVELS]);
         harness.check();
     }
+}
+
+/// Like [`four_levels`], with a long compaction of the last level due, and a new worker that has yet to see it.
+fn before_long_compaction() -> (Harness, CompactionWorker) {
+    let harness = four_levels();
+    assert!(stack_onto(&harness.engine.database, &harness.raw, 1..6, 6).expect("moves"));
+    let worker = CompactionWorker::start(harness.engine.database.clone(), Arc::clone(&harness.engine.shared), 0);
+    (harness, worker.expect("starts"))
+}
+
+#[tokio::test]
+async fn long_compaction_waits_for_major_compaction_while_l0_is_compacted_above_it() {
+    let (mut harness, worker) = before_long_compaction();
+    let shared = Arc::clone(&harness.engine.shared);
+    let major = shared.try_lock_compacting();
+    (0..3).for_each(|run| harness.ingest(0..400, |key| key % 5 == run));
+    assert!(matches!(worker.queue.compact_once(&harness.engine.database, &harness.raw, LEVELS), Ok(TaskOutcome::One)));
+    assert_eq!((harness.levels().runs, harness.levels().top(), harness.levels().stacked[6]), (0, Some(5), true));
+    drop(major);
+    worker.schedule(&harness.raw);
+    harness.compacted().await;
+    harness.check();
+}
+
+#[tokio::test]
+async fn long_compaction_deletes_its_input() {
+    let (harness, worker) = before_long_compaction();
+    let input = harness.last_level_files();
+    worker.schedule(&harness.raw);
+    harness.compacted().await;
+    assert!(input.iter().all(|file| !harness.raw.path().join(SSTS_DIR).join(file.to_string()).exists()));
+    assert!(worker.compacted_bytes() > 0);
+    harness.check();
+}
+
+#[tokio::test]
+async fn abandoned_long_compaction_loses_nothing_and_resumes_after_a_restart() {
+    let (harness, worker) = before_long_compaction();
+    worker.stop();
+    let outcome = worker.queue.compact_once(&harness.engine.database, &harness.raw, LEVELS);
+    assert!(outcome.is_err_and(|error| relocate::is_abandoned(&error)) && harness.levels().stacked[6]);
+    harness.check();
+    drop(worker);
+    let harness = harness.reopened();
+    harness.compacted().await;
+    harness.check();
 }
 
 #[test]
 fn major_compaction_includes_all_runs_of_multi_run_level() {
     let harness = four_levels();
     assert!(stack_onto(&harness.engine.database, &harness.raw, 4..5, 5).expect("moves"));
-    assert_eq!(harness.keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
-    assert_eq!((harness.levels().top(), harness.levels().stacked), (Some(6), None));
+    major_compact(&*harness.keyspace);
+    assert_eq!((harness.levels().top(), harness.levels().stacked), (Some(6), [false; LEVELS]));
     harness.check();
 }
 
