@@ -54,6 +54,7 @@ pub use apply::ApplyView;
 pub use apply::observer::{AppliedEntry, AppliedObserver};
 pub use corruption::Corruption;
 pub use error::StoreError;
+pub use flush::FlushTotals;
 pub use generations::Generation;
 pub use read::{
     BeginningsPage, JournalsPage, PositionedEvent, PositionedEvents, PositionsPage, PositionsRead, Replay, ReplayPage,
@@ -102,10 +103,6 @@ pub struct StoreStatistics {
     pub runs: usize,
     /// Flushes since the store was opened.
     pub flushes: u64,
-    /// The rows that those flushes wrote.
-    pub flushed_rows: u64,
-    /// The bytes of their keys and values.
-    pub flushed_bytes: u64,
     /// Journals whose deleted events are still on disk.
     pub journals_to_reclaim: usize,
     /// Corruption errors since the store was opened.
@@ -152,8 +149,7 @@ pub(crate) struct Inner {
     corruption: CorruptionMark,
     corruptions: AtomicU64,
     flushes: AtomicU64,
-    flushed_rows: AtomicU64,
-    flushed_bytes: AtomicU64,
+    flush_totals: Mutex<FlushTotals>,
     unplanned_reads: AtomicU64,
     is_compacting: AtomicBool,
     /// Blob GC became due and has not finished.
@@ -319,8 +315,6 @@ impl ShardStore {
             disk_bytes,
             runs,
             flushes: self.inner.flushes.load(Ordering::Relaxed),
-            flushed_rows: self.inner.flushed_rows.load(Ordering::Relaxed),
-            flushed_bytes: self.inner.flushed_bytes.load(Ordering::Relaxed),
             journals_to_reclaim,
             corruptions: self.inner.corruptions.load(Ordering::Relaxed),
             unplanned_reads: self.inner.unplanned_reads.load(Ordering::Relaxed),
@@ -395,8 +389,7 @@ impl Inner {
             corruption: CorruptionMark::new(opened.corruption),
             corruptions: AtomicU64::new(0),
             flushes: AtomicU64::new(0),
-            flushed_rows: AtomicU64::new(0),
-            flushed_bytes: AtomicU64::new(0),
+            flush_totals: Mutex::default(),
             unplanned_reads: AtomicU64::new(0),
             is_compacting: AtomicBool::new(false),
             is_blob_gc_pending: AtomicBool::new(false),

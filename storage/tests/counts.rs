@@ -36,7 +36,6 @@ struct Counts {
     events: u64,
     apply_allocations: usize,
     flush_allocations: usize,
-    memtable_bytes: usize,
 }
 
 impl Load {
@@ -79,7 +78,6 @@ impl Load {
             counts.events += BATCH_WRITES;
         }
         assert_eq!(self.store.newest_position().borrow().0, self.events, "every event is stored");
-        counts.memtable_bytes += self.store.statistics().await.memtable_bytes;
         let flushing = Region::new(ALLOCATOR);
         self.store.flush().await.expect("flushes");
         counts.flush_allocations += allocations(&flushing);
@@ -101,17 +99,18 @@ async fn an_event_costs_a_follower_no_allocation_and_little_memtable() {
         while load.events < load.journals {
             load.cycle(&mut Counts::default()).await;
         }
-        let (mut counts, before) = (Counts::default(), load.store.statistics().await);
+        let (mut counts, before) = (Counts::default(), load.store.flush_totals());
         for _ in 0..3 {
             load.cycle(&mut counts).await;
         }
-        let after = load.store.statistics().await;
+        let after = load.store.flush_totals();
+        assert_eq!(after.events - before.events, counts.events);
         let [apply, flush, memtable, rows, bytes] = [
             counts.apply_allocations as f64,
             counts.flush_allocations as f64,
-            counts.memtable_bytes as f64,
-            (after.flushed_rows - before.flushed_rows) as f64,
-            (after.flushed_bytes - before.flushed_bytes) as f64,
+            (after.memtable_bytes - before.memtable_bytes) as f64,
+            (after.rows - before.rows) as f64,
+            (after.bytes - before.bytes) as f64,
         ]
         .map(|total| total / counts.events as f64);
         println!("{journals:>8} {is_tagged:>6} | {apply:>18.2} {flush:>5.2} | {memtable:>14.0} | {rows:>13.2} {bytes:>5.0}");

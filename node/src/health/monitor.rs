@@ -307,6 +307,16 @@ impl Monitor {
         seen.stalled_since = shard.group.is_disk_stalled().then(|| seen.stalled_since.unwrap_or_else(Instant::now));
         seen.out_of_step_since = (!probed.is_in_step()).then(|| seen.out_of_step_since.unwrap_or_else(Instant::now));
         metrics.is_corrupt.set(shard.group.is_corrupt().into());
+        let flushed = shard.store().flush_totals();
+        for (counter, total) in [
+            (&metrics.flushed_events, flushed.events),
+            (&metrics.flushed_memtable_bytes, flushed.memtable_bytes),
+            (&metrics.flushed_rows, flushed.rows),
+            (&metrics.flushed_bytes, flushed.bytes),
+            (&self.core.metrics.compacted_bytes, shard.store().engine_compacted_bytes()),
+        ] {
+            counter.inc_by(total.saturating_sub(counter.get()));
+        }
         let leader = status.leader.as_ref().map(|leader| (leader.node_id, status.term));
         if leader.is_some() && leader != seen.leader {
             metrics.leader_changes.inc();

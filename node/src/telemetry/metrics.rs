@@ -55,6 +55,7 @@ pub(crate) struct Metrics {
     pub journals_to_reclaim: Gauge,
     pub corruption: IntCounter,
     pub scrubs: IntCounter,
+    pub compacted_bytes: IntCounter,
 }
 
 /// The metrics of one shard.
@@ -75,6 +76,10 @@ pub(crate) struct ShardMetrics {
     pub leader_changes: IntCounter,
     pub is_corrupt: Gauge,
     pub repairs: IntCounter,
+    pub flushed_events: IntCounter,
+    pub flushed_memtable_bytes: IntCounter,
+    pub flushed_rows: IntCounter,
+    pub flushed_bytes: IntCounter,
 }
 
 impl Metrics {
@@ -142,6 +147,8 @@ impl Metrics {
             corruption: node
                 .counter("cairn_corruption_detected_total", "Corruptions detected in stored data, plus diverged replicas."),
             scrubs: node.counter("cairn_scrubs_total", "Completed checksum passes over all files of the state store."),
+            compacted_bytes: node
+                .counter("cairn_store_compacted_bytes_total", "SST bytes that background compactions have read."),
             registry,
         }
     }
@@ -261,6 +268,10 @@ impl ShardMetrics {
             is_corrupt: shard.gauge("cairn_store_corrupt", "1 while the state store is known to be corrupt."),
             repairs: shard
                 .counter("cairn_store_repairs_total", "Corrupt state stores that the running node replaced from a peer."),
+            flushed_events: shard.counter("cairn_store_flushed_events_total", "Events in flushed memtables."),
+            flushed_memtable_bytes: shard.counter("cairn_store_flushed_memtable_bytes_total", "Size of flushed memtables."),
+            flushed_rows: shard.counter("cairn_store_flushed_rows_total", "Rows that flushes have written."),
+            flushed_bytes: shard.counter("cairn_store_flushed_bytes_total", "Bytes of the keys and values of those rows."),
             leader_changes: shard
                 .counter("cairn_raft_leader_changes_total", "Changes of the shard's leader that this node has seen."),
         }

@@ -38,7 +38,41 @@ const REMOVAL_DELAYS_MAX: u32 = 10;
 /// The maximum number of journals in one GC step.
 const RECLAIM_JOURNALS_MAX: usize = 1024;
 
+/// What a store has flushed since it was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FlushTotals {
+    /// The events in the flushed memtables.
+    pub events: u64,
+    /// The size of those memtables.
+    pub memtable_bytes: u64,
+    /// The rows written.
+    pub rows: u64,
+    /// The bytes of their keys and values.
+    pub bytes: u64,
+}
+
+impl FlushTotals {
+    fn add(&mut self, other: Self) {
+        self.events += other.events;
+        self.memtable_bytes += other.memtable_bytes;
+        self.rows += other.rows;
+        self.bytes += other.bytes;
+    }
+}
+
 impl ShardStore {
+    /// What has been flushed so far.
+    #[must_use]
+    pub fn flush_totals(&self) -> FlushTotals {
+        *self.inner.flush_totals.lock().expect("the lock is not poisoned")
+    }
+
+    /// See [`crate::Engine::compacted_bytes_total`]. All shards of a node share it.
+    #[must_use]
+    pub fn engine_compacted_bytes(&self) -> u64 {
+        self.inner.engine.compacted_bytes_total()
+    }
+
     /// Flushes everything applied so far. Returns the last flushed entry, or `None` if nothing was ever applied.
     ///
     /// # Errors
@@ -232,8 +266,7 @@ impl Inner {
                 self.mass_deletion().count(written.numbers_removed, Instant::now());
                 self.release_flushed().await;
                 self.flushes.fetch_add(1, Ordering::Relaxed);
-                self.flushed_rows.fetch_add(written.rows, Ordering::Relaxed);
-                self.flushed_bytes.fetch_add(written.bytes, Ordering::Relaxed);
+                self.flush_totals.lock().expect("the lock is not poisoned").add(written.totals);
                 let flushed = self.state().flushed;
                 self.progress.send_modify(|progress| progress.flushed = flushed);
                 true
@@ -330,8 +363,7 @@ impl Inner {
 }
 
 struct Written {
-    rows: u64,
-    bytes: u64,
+    totals: FlushTotals,
     removals: Vec<(cairn_machine::JournalId, crate::memtable::Removal)>,
     rows_removed: u64,
     numbers_removed: u64,
@@ -347,5 +379,7 @@ fn write(frozen: &Frozen, keyspace: &dyn crate::engine::Keyspace) -> Result<Writ
         bytes += (key.len() + value.as_ref().map_or(0, |value| value.len())) as u64;
     }))?;
     let (numbers_removed, next_position) = (frozen.memtable.numbers_removed, frozen.meta.shard.next_position);
-    Ok(Written { rows, bytes, removals: run.removals(), rows_removed, numbers_removed, next_position })
+    let events = frozen.memtable.first_position().map_or(0, |first| next_position.0 - first.0);
+    let totals = FlushTotals { events, memtable_bytes: frozen.memtable.bytes as u64, rows, bytes };
+    Ok(Written { totals, removals: run.removals(), rows_removed, numbers_removed, next_position })
 }

@@ -62,6 +62,13 @@ impl Measure {
     pub const RUNTIME_MICROS: Self = lower("leader's runtime thread, µs per event", |sample| {
         Some(per_thousand(sample, sample.runtime_thread_seconds?)? * 1_000.0)
     });
+    /// The work per event of one of Cairn's state stores.
+    pub const STORE_COUNTS: [Self; 4] = [
+        lower("memtable B per event", |sample| sample.store_counts.map(|counts| counts.memtable_bytes / counts.events)),
+        lower("rows flushed per event", |sample| sample.store_counts.map(|counts| counts.rows / counts.events)),
+        lower("B flushed per event", |sample| sample.store_counts.map(|counts| counts.bytes / counts.events)),
+        lower("B compacted per event", |sample| sample.store_counts.map(|counts| counts.compacted_bytes / counts.events)),
+    ];
     /// Client CPU time per 1,000 events.
     pub const CLIENT_PROCESSOR: Self =
         lower("client CPU s/1000", |sample| per_thousand(sample, sample.usage?.client_processor_seconds));

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::plan::Point;
 use crate::process::Server;
+use crate::store_counts::StoreCounts;
 
 /// The reason shown when another system skips a [Cairn-only point](Point::is_cairn_only).
 pub(crate) const NOT_MEASURED: &str = "not measured";
@@ -68,6 +69,11 @@ pub trait System: Send + Sync {
     /// Whether a server handles every request on its main thread, whose CPU time then limits the rate on any number of cores.
     fn has_runtime_thread(&self) -> bool {
         false
+    }
+
+    /// The work of Cairn's state stores so far.
+    async fn store_counts(&self) -> Result<StoreCounts> {
+        Ok(StoreCounts::default())
     }
 
     /// Each node's data directory.

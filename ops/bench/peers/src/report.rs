@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::failover::Failover;
 use crate::machine::Machine;
 use crate::plan::{Point, Sizes};
+use crate::store_counts::StoreCounts;
 
 /// Latency buckets per factor of ten.
 const BUCKETS_PER_DECADE: f64 = 8.0;
@@ -86,6 +87,8 @@ pub struct Sample {
     pub usage: Option<Usage>,
     /// CPU time of the busiest runtime thread, which is the leader's, in seconds.
     pub runtime_thread_seconds: Option<f64>,
+    /// The work of Cairn's state stores.
+    pub store_counts: Option<StoreCounts>,
     /// Average cores used by other processes, including kernel threads that work for the benchmark.
     pub others_processors: Option<f64>,
     /// Without `usage`: disk space per event and node, excluding the WAL. With `usage`: bytes that all servers wrote to disk per

@@ -46,6 +46,7 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
             point,
             &[Measure::EVENTS, Measure::P99, Measure::SERVERS_MICROS, Measure::RUNTIME_MICROS, Measure::WRITTEN, Measure::MEMORY],
         );
+        rows.extend(each(point, &Measure::STORE_COUNTS));
         rows.push(("s until a node killed under this load serves".to_owned(), point, Measure::RESTART));
         Section { title: format!("{what} over {} journals, 128 in flight", journals(point)), rows }
     };

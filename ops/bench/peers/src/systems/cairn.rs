@@ -24,12 +24,13 @@ use crate::contender::{Contender, Skipped, System, Tail, Writer};
 use crate::plan::Point;
 use crate::process::{Server, check_all_running, restart_all, stop_all, until_ready, version_of};
 use crate::shape::{self, Shape};
+use crate::store_counts::StoreCounts;
 
 /// Environment variables with this prefix would override the nodes' settings.
 const VARIABLE_PREFIX: &str = "CAIRN_";
-/// The count that the published figures use. It is set, so that a baseline with another default has the same.
-const SHARDS: u16 = 2;
-/// Enough journals to reach each of [`SHARDS`].
+/// The default. It is set, so that a baseline with another default has the same.
+const SHARDS: u16 = 1;
+/// Enough journals to reach each shard, also if a setting adds a few.
 const RECONNECTING_READS: usize = 16;
 
 /// The Cairn driver.
@@ -102,10 +103,11 @@ impl Contender for Cairn {
     async fn start(&self, dir: &Path) -> Result<Arc<dyn System>> {
         let binary = self.binary.clone().context("no binary")?;
         let launcher = Launcher { binary, settings: self.settings.clone(), dir: dir.to_owned(), cluster_id: Uuid::new_v4() };
-        let nodes: Vec<_> = (1..).zip(free_ports(6)?.as_chunks::<2>().0).map(|(id, ports)| Addresses::new(id, ports)).collect();
+        let nodes: Vec<_> = (1..).zip(free_ports(9)?.as_chunks::<3>().0).map(|(id, ports)| Addresses::new(id, ports)).collect();
         let mut cluster = Cluster {
             servers: nodes.iter().map(|node| launcher.start(node, &nodes)).collect::<Result<_>>()?,
             data_dirs: nodes.iter().map(|node| launcher.data_dir(node)).collect(),
+            http_addresses: nodes.iter().map(|node| node.http.clone()).collect(),
             addresses: nodes.into_iter().map(|node| node.client).collect(),
             launcher,
             replacement: OnceLock::new(),
@@ -158,23 +160,25 @@ struct Addresses {
     id: u64,
     client: String,
     peer: String,
+    http: String,
 }
 
 impl Addresses {
     fn new(id: u64, ports: &[u16]) -> Self {
-        Self { id, client: format!("127.0.0.1:{}", ports[0]), peer: format!("127.0.0.1:{}", ports[1]) }
+        let [client, peer, http] = [0, 1, 2].map(|index| format!("127.0.0.1:{}", ports[index]));
+        Self { id, client, peer, http }
     }
 
     /// The node's TOML configuration.
     fn settings(&self, cluster_id: Uuid, founders: &[Self], data_dir: &Path) -> Result<String> {
         let data_dir = data_dir.to_str().context("the data directory's path is not UTF-8")?;
-        let Self { id, client, peer } = self;
+        let Self { id, client, peer, http } = self;
         let mut text = format!(
-            "data_dir = {data_dir:?}\n[node]\nid = {id}\n[listen]\nclient = \"{client}\"\npeer = \"{peer}\"\nhttp = \"\"\n[cluster]\n\
+            "data_dir = {data_dir:?}\n[node]\nid = {id}\n[listen]\nclient = \"{client}\"\npeer = \"{peer}\"\nhttp = \"{http}\"\n[cluster]\n\
              id = \"{cluster_id}\"\nshards = {SHARDS}\njoin = {}\n",
             founders.is_empty()
         );
-        for Self { id, client, peer } in founders {
+        for Self { id, client, peer, .. } in founders {
             let founder = format!("node_id = {id}\npeer_address = \"{peer}\"\nclient_address = \"{client}\"\n");
             write!(text, "[[cluster.founders]]\n{founder}")?;
         }
@@ -189,6 +193,7 @@ struct Cluster {
     replacement: OnceLock<Server>,
     data_dirs: Vec<PathBuf>,
     addresses: Vec<String>,
+    http_addresses: Vec<String>,
     client: Option<cairn_client::Cairn>,
 }
 
@@ -237,6 +242,10 @@ impl System for Cluster {
 
     fn has_runtime_thread(&self) -> bool {
         true
+    }
+
+    async fn store_counts(&self) -> Result<StoreCounts> {
+        StoreCounts::read(&self.http_addresses).await
     }
 
     fn data_dirs(&self) -> Vec<PathBuf> {
@@ -307,7 +316,7 @@ impl System for Cluster {
     async fn replace_node(&self) -> Result<Duration> {
         let lost = *self.by_shards_led().await?.first().context("no nodes")?;
         self.servers[lost].kill().await?;
-        let (started, node) = (Instant::now(), Addresses::new(self.servers.len() as u64 + 1, &free_ports(2)?));
+        let (started, node) = (Instant::now(), Addresses::new(self.servers.len() as u64 + 1, &free_ports(3)?));
         let server = self.launcher.start(&node, &[])?;
         self.client()?.cluster().replace(NodeId(lost as u64 + 1), node.peer).await.context("replace the node")?;
         let took = started.elapsed();
