@@ -406,7 +406,6 @@ impl Builder {
 mod tests {
     use cairn_machine::limits::ATOMIC_WRITE_BYTES_MAX;
     use cairn_machine::{Payload, Refusal, SequenceNumber, WriteOutcome, WriterId};
-    use tokio::sync::Semaphore;
 
     use super::*;
     use crate::memory::{Fault, MemoryCairn};
@@ -479,18 +478,5 @@ mod tests {
     async fn owned_write_future_is_small() {
         let bytes = size_of_val(&*MemoryCairn::new().client().write_owned(write_of([vec![1]])));
         assert!(bytes <= 640, "{bytes} bytes");
-    }
-
-    #[test]
-    fn permit_is_held_until_the_last_body_clone_is_dropped() {
-        let admission = Arc::new(Semaphore::new(10));
-        let permit = admission.clone().try_acquire_many_owned(7).expect("permits are available");
-        let mut body = crate::transport::pipeline::Body::from("x");
-        body.admit(permit);
-        let queued = body.clone();
-        drop(body);
-        assert_eq!(admission.available_permits(), 3);
-        drop(queued);
-        assert_eq!(admission.available_permits(), 10);
     }
 }

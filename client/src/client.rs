@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_machine::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use cairn_machine::{PersistenceId, Refusal, ShardId, Slice, WriteOutcome, WriteReply};
 use futures::future::BoxFuture;
@@ -20,7 +19,7 @@ use crate::routing::request::Request;
 use crate::routing::router::{Effect, Router, Target};
 use crate::timer::deadline_in;
 use crate::transport::attempt::Failed;
-use crate::transport::pipeline::RequestKind;
+use crate::transport::pipeline::{Body, RequestKind};
 use crate::write::{ReturnedWrite, Write, reply_to_write};
 use save_queue::SaveQueues;
 
@@ -92,9 +91,10 @@ impl Client {
 
     pub(crate) async fn write(&self, write: &Write) -> Result<WriteReply, Error> {
         let (body, omitted) = write.encode()?;
-        let mut request = self.write_request(write, body);
-        self.admit_request(&mut request).await?;
-        let mut reply = reply_to_write(request.call(self.router()).await?, write.atomic_writes.len() - omitted.len())?;
+        let request = self.write_request(write, body);
+        let _permit = self.admission().admit(request.body.len(), request.deadline).await?;
+        let count = write.atomic_writes.len() - omitted.len();
+        let mut reply = WriteReply::from(reply_to_write(request.call(self.router()).await?, count)?);
         for (index, invalid) in omitted {
             reply.outcomes.insert(index, WriteOutcome::Refused(Refusal::Invalid(invalid)));
         }
@@ -103,30 +103,25 @@ impl Client {
 
     pub(crate) fn write_owned(&self, write: Write) -> BoxFuture<'static, Result<WriteReply, Box<ReturnedWrite>>> {
         let client = self.clone();
-        let mut request = match write.encode() {
+        let request = match write.encode() {
             Ok((body, omitted)) if omitted.is_empty() => self.write_request(&write, body),
             // The write could not be reconstructed from the encoded bytes, so keep it.
             _ => return Box::pin(async move { client.write(&write).await.map_err(|error| ReturnedWrite::boxed(write, error)) }),
         };
         let count = write.atomic_writes.len();
         Box::pin(async move {
-            let returned = |body: &Bytes, error| ReturnedWrite::boxed(Write::decode(body.clone()), error);
-            client.admit_request(&mut request).await.map_err(|error| returned(&request.body, error))?;
+            let returned = |body: &Body, error| ReturnedWrite::boxed(Write::decode(body.clone()), error);
+            let admitted = client.admission().admit(request.body.len(), request.deadline).await;
+            let _permit = admitted.map_err(|error| returned(&request.body, error))?;
             let result = request.call(client.router()).await;
-            result.and_then(|result| reply_to_write(result, count)).map_err(|error| returned(&request.body, error))
+            let written = result.and_then(|result| reply_to_write(result, count));
+            written.map(WriteReply::from).map_err(|error| returned(&request.body, error))
         })
     }
 
-    fn write_request(&self, write: &Write, body: Bytes) -> Request {
+    fn write_request(&self, write: &Write, body: Body) -> Request {
         let target = Target::Slice(Slice::of(&write.persistence_id));
-        Request { target, kind: RequestKind::Write, body: body.into(), deadline: self.deadline() }
-    }
-
-    /// Waits until the request may be in flight, and attaches the permit to its body.
-    async fn admit_request(&self, request: &mut Request) -> Result<(), Error> {
-        let permit = self.admission().admit(request.body.len(), request.deadline).await?;
-        request.body.admit(permit);
-        Ok(())
+        Request { target, kind: RequestKind::Write, body, deadline: self.deadline() }
     }
 
     pub(crate) fn admission(&self) -> &Admission {

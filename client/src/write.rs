@@ -1,15 +1,19 @@
 //! The types of a write, their validation and their wire encoding.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use cairn_api::event::persistence_id;
 use cairn_api::v1;
 use cairn_api::v1::pipeline_response::response;
-use cairn_api::wire::event::{atomic_write_len, encode_event, length_delimited_len, put_length, take_events};
-use cairn_api::wire::field_numbers::{AFTER, ATOMIC_WRITES, EPOCH, EVENTS, PERSISTENCE_ID, WRITER_ID};
+use cairn_api::wire::event::{
+    atomic_write_len, length_delimited_len, put_atomic_write, put_length, put_present_number, take_events,
+};
+use cairn_api::wire::field_numbers::{AFTER, ATOMIC_WRITES, EPOCH, PERSISTENCE_ID, WRITER_ID};
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX};
 use cairn_machine::{
-    Event, Invalid, Payload, PersistenceId, Position, Refusal, SequenceNumber, Timestamp, WriteOutcome, WriteReply, WriterEpoch,
-    WriterId, check_event, check_size,
+    BufferedSink, Event, Invalid, Payload, PersistenceId, Position, Refusal, SequenceNumber, Sink, Timestamp, WriteOutcome,
+    WriterEpoch, WriterId, Written, check_event, check_size,
 };
 use prost::{Message, encoding};
 
@@ -130,11 +134,14 @@ impl From<Box<ReturnedWrite>> for Error {
     }
 }
 
+/// The invalid atomic writes of a write, with their indexes.
+type Omitted = Vec<(usize, Invalid)>;
+
 impl Write {
     /// The inverse of [`Write::encode`], for a write from which nothing was omitted.
-    pub(crate) fn decode(body: Bytes) -> Self {
+    pub(crate) fn decode(body: Arc<[u8]>) -> Self {
         const OWN: &str = "the bytes encode a validated write";
-        let wire = v1::PipelinedWrite::decode(body).expect(OWN);
+        let wire = v1::PipelinedWrite::decode(Bytes::from_owner(body)).expect(OWN);
         Self {
             persistence_id: PersistenceId::new(wire.persistence_id).expect(OWN),
             writer: WriterId::new(wire.writer_id).expect(OWN),
@@ -146,7 +153,7 @@ impl Write {
 
     /// Validates and encodes the write. If `after` is not set and at least one atomic write is valid, the invalid ones are
     /// omitted and returned with their indexes.
-    pub(crate) fn encode(&self) -> Result<(Bytes, Vec<(usize, Invalid)>), Error> {
+    pub(crate) fn encode(&self) -> Result<(Arc<[u8]>, Omitted), Error> {
         let mut last = SequenceNumber(0);
         for event in self.atomic_writes.iter().flatten() {
             if event.sequence_number <= last {
@@ -206,12 +213,12 @@ impl WriteHeader<'_> {
         string_fields.chain(self.numbers().map(|(field, number)| encoding::int64::encoded_len(field, &number))).sum()
     }
 
-    fn encode(&self, buffer: &mut Vec<u8>) {
+    fn encode(&self, out: &mut impl Sink) {
         for (field, text) in self.string_fields() {
-            put_length(buffer, field, text.len());
-            buffer.extend_from_slice(text);
+            put_length(out, field, text.len());
+            out.put(text);
         }
-        self.numbers().for_each(|(field, number)| encoding::int64::encode(field, &number, buffer));
+        self.numbers().for_each(|(field, number)| put_present_number(out, field, number));
     }
 }
 
@@ -235,23 +242,24 @@ pub fn check_atomic_write(events: &[Event]) -> Result<usize, Invalid> {
 }
 
 /// Checks a write against all limits and encodes it.
-pub(crate) fn encode_write(header: &WriteHeader<'_>, atomic_writes: &[impl AsRef<[Event]>]) -> Result<Bytes, Error> {
+pub(crate) fn encode_write(header: &WriteHeader<'_>, atomic_writes: &[impl AsRef<[Event]>]) -> Result<Arc<[u8]>, Error> {
     check_size("atomic writes of a write", atomic_writes.len(), WRITE_ATOMIC_WRITES_MAX)?;
     let mut len = header.encoded_len();
     for events in atomic_writes {
         len += length_delimited_len(check_atomic_write(events.as_ref())?);
     }
     check_size("bytes of a write", len, WRITE_BYTES_MAX)?;
-    let mut buffer = Vec::with_capacity(len);
-    header.encode(&mut buffer);
+    let mut body: Arc<[u8]> = std::iter::repeat_n(0, len).collect();
+    let mut rest = Arc::get_mut(&mut body).expect("not shared yet");
+    let mut out = BufferedSink::new(&mut rest);
+    header.encode(&mut out);
     for events in atomic_writes.iter().map(AsRef::as_ref) {
-        put_length(&mut buffer, ATOMIC_WRITES, atomic_write_len(events));
-        for event in events {
-            encode_event(EVENTS, event, &mut buffer);
-        }
+        put_length(&mut out, ATOMIC_WRITES, atomic_write_len(events));
+        put_atomic_write(&mut out, events);
     }
-    debug_assert_eq!(buffer.len(), len, "the encoded length matches the computed length");
-    Ok(buffer.into())
+    drop(out);
+    debug_assert!(rest.is_empty(), "the encoded length matches the computed length");
+    Ok(body)
 }
 
 /// Maximum encoding overhead of an event: its key and length, its sequence number, and the field headers of its payload and
@@ -261,9 +269,9 @@ const EVENT_FRAMING_BYTES_MAX: usize = 64;
 const TAG_FRAMING_BYTES_MAX: usize = 3;
 
 /// Decodes the response to a write of `count` atomic writes.
-pub(crate) fn reply_to_write(kind: response::Kind, count: usize) -> Result<WriteReply, Error> {
+pub(crate) fn reply_to_write(kind: response::Kind, count: usize) -> Result<Written, Error> {
     let response::Kind::Write(response) = kind else { return Err(Error::unexpected_response()) };
-    let reply = WriteReply::try_from(response).map_err(Error::unreadable)?;
+    let reply = Written::try_from(response).map_err(Error::unreadable)?;
     if reply.outcomes.len() != count {
         return Err(Error::protocol(format!("received {} outcomes for {count} atomic writes", reply.outcomes.len())));
     }
@@ -272,9 +280,9 @@ pub(crate) fn reply_to_write(kind: response::Kind, count: usize) -> Result<Write
 
 /// Returns `Unknown` for a conflict below the expected sequence number. The journal may still reach that number, and an earlier
 /// attempt that is still in transit would then be stored.
-pub(crate) fn premature_conflict(body: &Bytes, kind: &response::Kind) -> Option<Error> {
+pub(crate) fn premature_conflict(body: &Arc<[u8]>, kind: &response::Kind) -> Option<Error> {
     let response::Kind::Write(response) = kind else { return None };
-    let reply = WriteReply::try_from(response.clone()).ok()?;
+    let reply = Written::try_from(response.clone()).ok()?;
     let is_in_conflict = reply.outcomes.iter().any(|outcome| matches!(outcome, WriteOutcome::Refused(Refusal::Conflict { .. })));
     let after = is_in_conflict.then(|| Write::decode(body.clone()).after)?.filter(|after| *after > reply.highest)?;
     Some(Error::Unknown {
@@ -368,7 +376,7 @@ mod tests {
         ];
         for case in cases {
             let (body, _) = case.encode().expect("is within the limits");
-            assert_eq!(body, generated(&case));
+            assert_eq!(*body, generated(&case));
             assert_eq!(Write::decode(body), case);
         }
     }

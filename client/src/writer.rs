@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_machine::limits::WRITE_BYTES_MAX;
 use cairn_machine::{Invalid, PersistenceId, SequenceNumber, WriteOutcome, WriterEpoch, WriterId};
 use tokio::runtime::Handle;
@@ -26,7 +25,7 @@ use crate::routing::shard_map::Route;
 use crate::timer::shared::WaitTimer;
 use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
-use crate::transport::pipeline::{AttemptResult, Pipeline, RequestKind, ResponseHandler, Submission, Waiter};
+use crate::transport::pipeline::{AttemptResult, Body, Pipeline, RequestKind, ResponseHandler, Waiter};
 use crate::write::{Appended, NewEvent, WriteHeader, appended, encode_write, reply_to_write};
 use window::{Certainty, Entry, ExpectedStart, LastNumbers, Outcome, Problem, Receipt, Step, Window};
 
@@ -406,7 +405,7 @@ impl Core {
         self: &Arc<Self>,
         expected_start: ExpectedStart,
         bytes: usize,
-        encode: impl FnOnce(SequenceNumber, &WriteHeader<'_>) -> Result<(Bytes, LastNumbers), Error>,
+        encode: impl FnOnce(SequenceNumber, &WriteHeader<'_>) -> Result<(Body, LastNumbers), Error>,
     ) -> Result<Submitted, Error> {
         let deadline = self.journal.deadline();
         // A larger write is rejected during encoding. It must not block all other writes while it waits for the entire budget.
@@ -428,17 +427,17 @@ impl Core {
         Ok(Submitted { core: self.clone(), ticket, outcome, deadline, timer: WaitTimer::default(), is_reported: false })
     }
 
-    fn send(self: &Arc<Self>, state: &mut State, ticket: u64, body: Bytes) {
+    fn send(self: &Arc<Self>, state: &mut State, ticket: u64, body: Body) {
         let Some((node, pipeline)) = &state.route else { return state.window.hold() };
         // Leave a relay only after the writes in flight have their responses, so that this one cannot overtake them.
         if node.is_relay() && self.journal.client().router().route(&self.target) == Some(Route::Direct) {
             return state.window.hold();
         }
         let waiter = Waiter { handler: self.clone(), ticket };
-        match pipeline.submit(Submission { kind: RequestKind::Write, body: body.into(), waiter }) {
-            Ok(()) => state.window.sent(ticket),
+        match pipeline.submit(RequestKind::Write, body, waiter) {
+            true => state.window.sent(ticket),
             // The pipeline has closed. It completes the writes that it accepted, but did not accept this one.
-            Err(_) => state.window.hold(),
+            false => state.window.hold(),
         }
     }
 

@@ -15,7 +15,7 @@ use cairn_api::v1::{self, pipeline_request, pipeline_response};
 use cairn_api::wire::bounded_codec::{CountingCodec, ServiceMessage};
 use cairn_machine::{
     AtomicWrite, JournalId, Position, ReplaySink, SequenceNumber, StoredEvent, StoredWrite, Timestamp, Write, WriteOutcome,
-    WriteReply, WriterEpoch,
+    WriterEpoch, Written,
 };
 use criterion::{BatchSize, BenchmarkId, Criterion, criterion_group, criterion_main};
 use futures::FutureExt;
@@ -100,9 +100,9 @@ fn responding(criterion: &mut Criterion) {
             position: Position(1_000_000 + number),
             timestamp: Timestamp(1_767_225_600_000_000),
         };
-        let reply = |number| WriteReply { highest: SequenceNumber(number), check: None, outcomes: vec![stored(number)] };
-        let replies: Vec<WriteReply> = (1..=count).map(reply).collect();
-        let to_wire = |replies: Vec<WriteReply>| {
+        let reply = |number| Written { highest: SequenceNumber(number), check: None, outcomes: [stored(number)].into() };
+        let replies: Vec<Written> = (1..=count).map(reply).collect();
+        let to_wire = |replies: Vec<Written>| {
             let responses = replies.into_iter().zip(0..).map(|(reply, request_id)| {
                 let response = write_response(reply).expect("the write was stored");
                 let kind = Some(pipeline_response::response::Kind::Write(response));

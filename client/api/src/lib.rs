@@ -13,7 +13,8 @@
 //! - [`failure`] maps domain errors to gRPC codes.
 //! - [`event`], [`write`](mod@write), [`journal`], [`snapshot`] and [`reply`] hold the conversions.
 //! - [`v1::StoredEvent`], [`v1::ReplayResponse`], [`v1::FollowShardResponse`] and [`v1::PipelineRequest`] are hand-written, so
-//!   that [`wire::event`] can encode and decode events without intermediate copies.
+//!   that [`wire::event`] can encode and decode events without intermediate copies. So is [`v1::WriteResponse`], which
+//!   holds a single outcome without allocating.
 //! - [`wire::bounded_codec`] is the codec for all service messages. It has a hand-written fast path for pipelined writes and
 //!   their responses, based on [`wire::field_numbers`].
 
@@ -53,6 +54,7 @@ pub mod v1 {
     pub use crate::wire::replay_response::{EncodedEvents, ReplayResponse};
     pub use crate::wire::shard_response::{EncodedShardEvents, FollowShardResponse};
     pub use crate::wire::stored_event::StoredEvent;
+    pub use crate::wire::write_response::WriteResponse;
     tonic::include_proto!("cairn.v1");
 }
 

@@ -1,8 +1,9 @@
 //! Wire conversions for state machine replies, in both directions.
 
 use cairn_machine::{
-    ClaimReply, DeleteReply, DeleteSnapshotsReply, Invalid, Refusal, SaveReply, Timestamp, WriteOutcome, WriteReply,
+    ClaimReply, DeleteReply, DeleteSnapshotsReply, Invalid, Refusal, SaveReply, Timestamp, WriteOutcome, WriteReply, Written,
 };
+use smallvec::SmallVec;
 
 use crate::number::{epoch, position, save_number, sequence_number, signed};
 use crate::v1::{self, Failure, write_outcome};
@@ -11,9 +12,9 @@ use crate::v1::{self, Failure, write_outcome};
 ///
 /// # Errors
 /// If the request was a check (a write without atomic writes) and the check failed.
-pub fn write_response(reply: WriteReply) -> Result<v1::WriteResponse, Failure> {
+pub fn write_response(reply: Written) -> Result<v1::WriteResponse, Failure> {
     if let Some(refusal) = reply.check {
-        return Err(refusal.into());
+        return Err((*refusal).into());
     }
     let outcomes = reply.outcomes.into_iter().map(v1::WriteOutcome::from).collect();
     Ok(v1::WriteResponse { highest: reply.highest.to_wire(), outcomes })
@@ -51,12 +52,23 @@ impl TryFrom<v1::WriteOutcome> for WriteOutcome {
     }
 }
 
+impl TryFrom<v1::WriteResponse> for Written {
+    type Error = Invalid;
+
+    fn try_from(wire: v1::WriteResponse) -> Result<Self, Invalid> {
+        let mut outcomes = SmallVec::with_capacity(wire.outcomes.len());
+        for outcome in wire.outcomes {
+            outcomes.push(outcome.try_into()?);
+        }
+        Ok(Self { highest: sequence_number("highest", wire.highest)?, check: None, outcomes })
+    }
+}
+
 impl TryFrom<v1::WriteResponse> for WriteReply {
     type Error = Invalid;
 
     fn try_from(wire: v1::WriteResponse) -> Result<Self, Invalid> {
-        let outcomes = wire.outcomes.into_iter().map(WriteOutcome::try_from).collect::<Result<Vec<_>, _>>()?;
-        Ok(Self { highest: sequence_number("highest", wire.highest)?, check: None, outcomes })
+        Written::try_from(wire).map(Self::from)
     }
 }
 

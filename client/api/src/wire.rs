@@ -12,3 +12,4 @@ pub(crate) mod raw_write;
 pub(crate) mod replay_response;
 pub(crate) mod shard_response;
 pub(crate) mod stored_event;
+pub(crate) mod write_response;

@@ -1,11 +1,12 @@
 //! Wire conversions for journal commands: write, claim and delete-to.
 
+use bytes::Bytes;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX};
-use cairn_machine::{AtomicWrite, AtomicWrites, Claim, DeleteTo, Invalid, SequenceNumber, Write, check_size};
+use cairn_machine::{AtomicWrite, AtomicWrites, Bodies, Claim, DeleteTo, Invalid, SequenceNumber, Write, check_size};
 
 use crate::event::{persistence_id, writer_id};
 use crate::number::{epoch, sequence_number, signed};
-use crate::v1;
+use crate::v1::{self, pipeline_request::request};
 use crate::wire::event::{EventDecoder, atomic_write_len};
 use crate::wire::pipeline::PipelinedWrite;
 
@@ -33,9 +34,22 @@ impl TryFrom<PipelinedWrite> for Write {
 
 /// Converts the writes of one message, with shared scratch memory. It keeps that message alive.
 #[derive(Debug, Default)]
-pub struct WriteDecoder(EventDecoder);
+pub struct WriteDecoder {
+    events: EventDecoder,
+    bodies: Bodies,
+}
 
 impl WriteDecoder {
+    /// A decoder for the writes of `message`. Their bodies share memory, so none should be kept for long.
+    #[must_use]
+    pub fn of(message: &v1::PipelineRequest) -> Self {
+        let bytes = message.requests.iter().map(|request| match &request.kind {
+            Some(request::Kind::Write(write)) => write.atomic_writes.iter().map(Bytes::len).sum(),
+            _ => 0,
+        });
+        Self { events: EventDecoder::default(), bodies: Bodies::expecting(bytes.sum()) }
+    }
+
     /// Validates a write and encodes its events for the log.
     ///
     /// # Errors
@@ -50,13 +64,13 @@ impl WriteDecoder {
         let mut last = SequenceNumber(0);
         for wire in &wire.atomic_writes {
             check_bytes(wire.len())?;
-            let events = self.0.decode(wire)?;
+            let events = self.events.decode(wire)?;
             // Also limit the size in the client's encoding, which is larger than the stored one, so that any accepted write can
             // be exported and imported again.
             if wire.len() > ATOMIC_WRITE_BYTES_MAX / GROWTH_MAX {
                 check_bytes(atomic_write_len(events))?;
             }
-            let atomic_write = AtomicWrite::new(events)?;
+            let atomic_write = AtomicWrite::new_in(events, &mut self.bodies)?;
             if atomic_write.first() <= last {
                 let found = atomic_write.first().to_wire();
                 return Err(Invalid::SequenceNumber {
@@ -133,8 +147,6 @@ impl From<DeleteTo> for v1::DeleteToRequest {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
     use crate::wire::event::take_events;
 
@@ -161,10 +173,13 @@ mod tests {
             let atomic_writes = vec![v1::AtomicWrite { events }];
             PipelinedWrite::from(v1::WriteRequest { persistence_id: "a".to_owned(), atomic_writes, ..Default::default() })
         });
-        let mut decoder = WriteDecoder::default();
-        for write in writes.iter().flat_map(|one| writes.iter().flat_map(move |other| [one, other])) {
-            assert_eq!(decoder.decode(write.clone()), Write::try_from(write.clone()));
-        }
+        let pairs = writes.iter().flat_map(|one| writes.iter().flat_map(move |other| [one, other]));
+        // Enough for several blocks of bodies.
+        let writes: Vec<_> = pairs.cycle().take(1_000).cloned().collect();
+        let request = |write| v1::pipeline_request::Request { request_id: 0, kind: Some(request::Kind::Write(write)) };
+        let mut decoder = WriteDecoder::of(&v1::PipelineRequest { requests: writes.iter().cloned().map(request).collect() });
+        let decoded: Vec<_> = writes.iter().map(|write| decoder.decode(write.clone())).collect();
+        assert_eq!(decoded, writes.into_iter().map(Write::try_from).collect::<Vec<_>>());
     }
 
     #[test]

@@ -19,6 +19,7 @@ use crate::error::Error;
 use crate::routing::router::{Effect, Target};
 use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
+use crate::transport::pipeline::Body;
 use crate::write::{Write, premature_conflict, reply_to_write};
 
 impl Cairn {
@@ -55,7 +56,7 @@ impl Cairn {
             });
         }
         let bodies = writes.iter().map(encode_all).collect::<Result<Vec<_>, _>>()?;
-        let bytes = bodies.iter().map(Bytes::len).sum();
+        let bytes = bodies.iter().map(|body| body.len()).sum();
         check_size("bytes of a batch", bytes, WRITE_BYTES_MAX)?;
         let _permit = self.client.admission().admit(bytes, deadline).await?;
         let (target, mut retry, mut may_be_applied) = (Target::Shard(shard), None, false);
@@ -71,19 +72,21 @@ impl Cairn {
                 }
             }
         };
-        let reply = |((kind, body), write): ((response::Kind, &Bytes), &Write)| match may_be_applied
+        let reply = |((kind, body), write): ((response::Kind, &Body), &Write)| match may_be_applied
             .then(|| premature_conflict(body, &kind))
             .flatten()
         {
             Some(unknown) => Err(unknown),
-            None => rejected_check(write, &kind).map_or_else(|| reply_to_write(kind, write.atomic_writes.len()), Ok),
+            None => {
+                rejected_check(write, &kind).map_or_else(|| reply_to_write(kind, write.atomic_writes.len()).map(Into::into), Ok)
+            }
         };
         responses.into_iter().zip(&bodies).zip(writes).map(reply).collect()
     }
 }
 
 /// Encodes a write, or fails if any of its atomic writes is invalid.
-fn encode_all(write: &Write) -> Result<Bytes, Error> {
+fn encode_all(write: &Write) -> Result<Body, Error> {
     let (body, omitted) = write.encode()?;
     omitted.into_iter().next().map_or(Ok(body), |(_, invalid)| Err(invalid.into()))
 }
@@ -101,11 +104,11 @@ fn rejected_check(write: &Write, kind: &response::Kind) -> Option<WriteReply> {
 async fn send(
     node: &Node,
     writes: &[Write],
-    bodies: &[Bytes],
+    bodies: &[Body],
     is_partly_applied: &AtomicBool,
 ) -> Result<Vec<response::Kind>, Failed> {
-    let request = |(request_id, body): (u64, &Bytes)| {
-        let write = PipelinedWrite::decode(body.clone()).expect("the bytes encode a validated write");
+    let request = |(request_id, body): (u64, &Body)| {
+        let write = PipelinedWrite::decode(Bytes::from_owner(body.clone())).expect("the bytes encode a validated write");
         Request { request_id, kind: Some(request::Kind::Write(write)) }
     };
     let message = PipelineRequest { requests: (0..).zip(bodies).map(request).collect() };

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1::pipeline_response::response;
+use cairn_machine::prefetch;
 use futures::FutureExt;
 use tokio::time::Instant;
 
@@ -43,7 +44,8 @@ impl Request {
         };
         let mut submitted = self.submit(&node);
         let mut reply = poll_fn(move |context| {
-            self.body.prefetch();
+            // The body is freed next.
+            self.body.first().into_iter().for_each(prefetch);
             submitted.poll_unpin(context)
         });
         let failed = match response_by(leader_check_at(self.deadline), &mut reply).await {

@@ -22,13 +22,13 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use cairn_machine::SequenceNumber;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::transport::attempt::Failed;
+use crate::transport::pipeline::Body;
 use crate::write::Appended;
 
 /// An empty window keeps capacity for at most this many writes, so that one burst does not pin megabytes permanently.
@@ -58,7 +58,7 @@ pub(crate) struct Entry {
     pub(crate) first: SequenceNumber,
     /// The last sequence number of each of its atomic writes.
     pub(crate) lasts: LastNumbers,
-    pub(crate) body: Bytes,
+    pub(crate) body: Body,
     pub(crate) deadline: Instant,
     pub(crate) waiter: Option<Waiter>,
     /// The admission permit, held until the write has an outcome.
@@ -93,7 +93,7 @@ impl LastNumbers {
 }
 
 impl Entry {
-    pub(crate) fn new(first: SequenceNumber, lasts: LastNumbers, body: Bytes, deadline: Instant, waiter: Waiter) -> Self {
+    pub(crate) fn new(first: SequenceNumber, lasts: LastNumbers, body: Body, deadline: Instant, waiter: Waiter) -> Self {
         Self {
             ticket: 0,
             first,
@@ -328,7 +328,7 @@ impl Window {
     }
 
     /// Returns the writes to resend, in order. New writes follow immediately, unless writes must still be sent one at a time.
-    pub(crate) fn resend(&mut self) -> Vec<(u64, Bytes)> {
+    pub(crate) fn resend(&mut self) -> Vec<(u64, Body)> {
         let is_alone = self.certainty != Certainty::Certain;
         self.is_held = is_alone;
         for entry in &mut self.entries {

@@ -136,6 +136,8 @@ struct WaitingRead {
 /// The requests of one message, grouped by shard.
 #[derive(Default)]
 struct Sorted {
+    /// The number of requests in the message.
+    requests: usize,
     commands: BTreeMap<ShardId, VecDeque<Item>>,
     reads: BTreeMap<(ShardId, Awaits), Vec<(u64, ReadHighest)>>,
     waiting_reads: Vec<WaitingRead>,
@@ -182,7 +184,8 @@ impl Inbound {
     }
 
     fn sort(&self, message: v1::PipelineRequest, grants: &Grants<'_>) -> Sorted {
-        let (mut sorted, mut decoder) = (Sorted::default(), WriteDecoder::default());
+        let (mut sorted, mut decoder) =
+            (Sorted { requests: message.requests.len(), ..Sorted::default() }, WriteDecoder::of(&message));
         for request in message.requests {
             let request_id = request.request_id;
             if let Err(failure) = self.sort_one(request_id, request.kind, grants, &mut decoder, &mut sorted) {
@@ -235,7 +238,10 @@ impl Inbound {
         };
         grants.check(Access::of_command(&command), command.persistence_id())?;
         let shard = self.core.shard_of(command.persistence_id());
-        sorted.commands.entry(shard.id).or_default().push_back(dispatch::item(request_id, command));
+        // A client that routes by itself often has only one shard here. Growing its list would copy the commands.
+        let capacity = if sorted.commands.is_empty() { sorted.requests } else { 0 };
+        let items = sorted.commands.entry(shard.id).or_insert_with(|| VecDeque::with_capacity(capacity));
+        items.push_back(dispatch::item(request_id, command));
         Ok(())
     }
 

@@ -106,7 +106,10 @@ async fn invalid_request_in_a_mixed_message_fails_alone() {
             request(4, Kind::Highest(highest)),
             request(5, Kind::Claim(claim)),
             request(6, Kind::Write(write_request("", 1, b"x").into())),
-            request(8, Kind::Write(v1::PipelinedWrite { atomic_writes: vec!["no message".into()], ..good.into() })),
+            request(
+                8,
+                Kind::Write(v1::PipelinedWrite { atomic_writes: [bytes::Bytes::from("no message")].into(), ..good.into() }),
+            ),
         ])
         .await;
     assert!(matches!(pipeline.response(1).await, ResponseKind::Write(_)));

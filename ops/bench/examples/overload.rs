@@ -185,7 +185,7 @@ async fn write_tags(id: String, channel: Channel, bodies: Arc<Bodies>, outcomes:
             writer_id: "overload".into(),
             epoch: None,
             after: Some(highest),
-            atomic_writes: vec![bodies.after(highest)],
+            atomic_writes: [bodies.after(highest)].into(),
         };
         let outcome = async {
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;

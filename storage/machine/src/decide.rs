@@ -18,7 +18,7 @@ use crate::batch::Batch;
 use crate::change::{Change, Decision, Head, ShardState};
 use crate::command::Command;
 use crate::ids::{PersistenceId, Timestamp};
-use crate::reply::{Reply, WriteOutcome};
+use crate::reply::Reply;
 use crate::view::View;
 
 /// A mutable [`View`].
@@ -36,11 +36,10 @@ pub trait Store: View {
     fn seal(&mut self, chain: u128) -> Result<(), Self::Error>;
 }
 
-/// Empty lists that the decision on a write takes instead of allocating its own. They never affect its content.
+/// Memory that the decision on a write takes instead of allocating its own. It never affects the decision.
 #[derive(Debug, Default)]
 pub struct Buffers {
     changes: Vec<Change>,
-    outcomes: Vec<WriteOutcome>,
 }
 
 /// Computes the reply and the changes for one command, without applying them.
@@ -89,13 +88,8 @@ pub fn apply_batch<S: Store>(
         if buffers.changes.capacity() == 0 {
             buffers.changes = decision.changes;
         }
-        match (&mut replies, decision.reply) {
-            (Some(replies), reply) => replies.push(reply),
-            (None, Reply::Write(mut reply)) => {
-                reply.outcomes.clear();
-                buffers.outcomes = reply.outcomes;
-            }
-            (None, _) => {}
+        if let Some(replies) = &mut replies {
+            replies.push(decision.reply);
         }
     }
     store.seal(chain.seal())

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use crate::change::StoredWrite;
-use crate::codec::{DecodeError, Events, TaggedEvent, encode_events, has_tags};
+use crate::codec::{Bodies, DecodeError, Events, TaggedEvent, has_tags};
 use crate::ids::{Position, SequenceNumber, Timestamp, WriterId};
 use crate::limits::{
     ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, MANIFEST_BYTES_MAX, METADATA_BYTES_MAX, TAG_BYTES_MAX, TAGS_MAX,
@@ -98,6 +98,14 @@ impl AtomicWrite {
     /// [`Invalid`] if `events` is empty, if the sequence numbers are not strictly increasing within 1..=[`SequenceNumber::MAX`],
     /// or if a limit in [`crate::limits`] is exceeded.
     pub fn new(events: &[Event]) -> Result<Self, Invalid> {
+        Self::new_in(events, &mut Bodies::default())
+    }
+
+    /// Like [`Self::new`], with a body that shares memory with others.
+    ///
+    /// # Errors
+    /// As for [`Self::new`].
+    pub fn new_in(events: &[Event], bodies: &mut Bodies) -> Result<Self, Invalid> {
         let (Some(first), Some(last)) = (events.first(), events.last()) else {
             return Err(Invalid::Empty);
         };
@@ -108,7 +116,8 @@ impl AtomicWrite {
             check_event(event)?;
             previous = event.sequence_number;
         }
-        let body = encode_events(events, ATOMIC_WRITE_BYTES_MAX)
+        let body = bodies
+            .encode(events, ATOMIC_WRITE_BYTES_MAX)
             .map_err(|found| too_large("bytes of an atomic write", found, ATOMIC_WRITE_BYTES_MAX))?;
         Ok(Self {
             first: first.sequence_number,

@@ -33,7 +33,7 @@ mod view;
 
 pub use batch::Batch;
 pub use change::{Change, Decision, FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
-pub use codec::{BufferedSink, DecodeError, Events, Sink, TaggedEvent, decode_varint};
+pub use codec::{Bodies, BufferedSink, DecodeError, Events, Sink, TaggedEvent, decode_varint};
 pub use command::{
     AbortUpload, AtomicWrites, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk,
     SnapshotData, Write,
@@ -46,6 +46,8 @@ pub use ids::{
 pub use memory::{Beginning, JournalSummary, MemoryStore};
 pub use newest::Newest;
 pub use prefetch::{prefetch, prefetch_at};
-pub use reply::{ClaimReply, DeleteReply, DeleteSnapshotsReply, Refusal, Reply, SaveReply, TooMany, WriteOutcome, WriteReply};
+pub use reply::{
+    ClaimReply, DeleteReply, DeleteSnapshotsReply, Refusal, Reply, SaveReply, TooMany, WriteOutcome, WriteReply, Written,
+};
 pub use slice::{SLICES, Slice};
 pub use view::View;

@@ -3,6 +3,8 @@
 //! A rejection ([`Refusal`]) is a normal reply. It means that this command had no effect. A duplicate of the command is decided
 //! separately.
 
+use smallvec::SmallVec;
+
 use crate::event::Invalid;
 use crate::ids::{Position, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
 
@@ -10,7 +12,7 @@ use crate::ids::{Position, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, W
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// The reply to a write.
-    Write(WriteReply),
+    Write(Written),
     /// The reply to a claim.
     Claim(Result<ClaimReply, Refusal>),
     /// The reply to an event deletion.
@@ -23,6 +25,23 @@ pub enum Reply {
     SaveSnapshot(Result<SaveReply, Refusal>),
     /// The reply to either kind of snapshot deletion.
     DeleteSnapshots(Result<DeleteSnapshotsReply, Refusal>),
+}
+
+/// A [`WriteReply`] as the state machine builds it. Nearly always there is one outcome, which needs no allocation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Written {
+    /// See [`WriteReply::highest`].
+    pub highest: SequenceNumber,
+    /// See [`WriteReply::check`]. Boxed to keep every reply small.
+    pub check: Option<Box<Refusal>>,
+    /// See [`WriteReply::outcomes`].
+    pub outcomes: SmallVec<WriteOutcome, 1>,
+}
+
+impl From<Written> for WriteReply {
+    fn from(Written { highest, check, outcomes }: Written) -> Self {
+        Self { highest, check: check.map(|refusal| *refusal), outcomes: outcomes.into_vec() }
+    }
 }
 
 /// The reply to a write.

@@ -10,8 +10,7 @@ use std::sync::LazyLock;
 use bytes::{Buf, Bytes};
 use cairn_api::v1::{self, pipeline_request::request::Kind};
 use cairn_api::wire::bounded_codec::{ServiceMessage, elements_bytes};
-use cairn_api::wire::event::{atomic_write_len, encode_event, take_events};
-use cairn_api::wire::field_numbers::EVENTS;
+use cairn_api::wire::event::{atomic_write_len, put_atomic_write, take_events};
 use cairn_machine::{AtomicWrite, Invalid, StoredEvent, Write};
 use prost::{DecodeError, Message};
 
@@ -127,7 +126,7 @@ pub fn write_request(bytes: &Bytes) {
 pub fn atomic_write(bytes: &Bytes) {
     let Some(events) = compare(bytes, |bytes| Ok(take_events(&bytes)?), reference::events) else { return };
     let mut encoded = Vec::new();
-    events.iter().for_each(|event| encode_event(EVENTS, event, &mut encoded));
+    put_atomic_write(&mut encoded, &events);
     assert_eq!(atomic_write_len(&events), encoded.len());
     assert_eq!(encoded, v1::AtomicWrite { events: events.into_iter().map(v1::Event::from).collect() }.encode_to_vec());
 }

@@ -41,7 +41,7 @@ pub fn pipeline_request() -> Vec<u8> {
 pub fn pipeline_response() -> Vec<u8> {
     let failure = Failure { reason: Reason::Conflict.into(), message: "conflict".into(), highest: 3, ..Failure::default() };
     let stored = write_outcome::Kind::Stored(write_outcome::Stored { previous: 1, position: 300, timestamp_micros: 1 << 50 });
-    let write = |kind| response::Kind::Write(WriteResponse { highest: 3, outcomes: vec![WriteOutcome { kind: Some(kind) }] });
+    let write = |kind| response::Kind::Write(WriteResponse { highest: 3, outcomes: [WriteOutcome { kind: Some(kind) }].into() });
     let kinds = [write(stored), write(write_outcome::Kind::Refused(failure.clone())), response::Kind::Failure(failure)];
     let responses = (1..).zip(kinds).map(|(request_id, kind)| Response { request_id, kind: Some(kind) }).collect();
     PipelineResponse { responses }.encode_to_vec()

@@ -306,7 +306,8 @@ mod tests {
         for more in [0, 1] {
             let empty_events = vec![AtomicWrite { events: vec![Event::default(); events + more] }];
             assert_eq!(is_too_large(&WriteRequest { atomic_writes: empty_events, ..WriteRequest::default() }), more == 1);
-            let empty_writes = PipelinedWrite { atomic_writes: vec![Bytes::new(); atomic_writes + more], ..Default::default() };
+            let empty_writes =
+                PipelinedWrite { atomic_writes: vec![Bytes::new(); atomic_writes + more].into(), ..Default::default() };
             let request =
                 pipeline_request::Request { request_id: 0, kind: Some(pipeline_request::request::Kind::Write(empty_writes)) };
             assert_eq!(is_too_large(&PipelineRequest { requests: vec![request] }), more == 1);

@@ -5,9 +5,9 @@
 //! - Encoding produces the same bytes as generated code. Decoding accepts the same field orders and unknown fields.
 //! - The length computed for an event equals the number of bytes written.
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use cairn_machine::limits::{ATOMIC_WRITE_EVENTS_MAX, TAGS_MAX};
-use cairn_machine::{BufferedSink, Event, Invalid, Payload, Sink, check_size};
+use cairn_machine::{Event, Invalid, Payload, Sink, check_size};
 use prost::encoding::{DecodeContext, WireType, decode_varint, encoded_len_varint, skip_field};
 
 use crate::number::sequence_number;
@@ -24,11 +24,12 @@ const SERIALIZER: u32 = 1;
 const MANIFEST: u32 = 2;
 const DATA: u32 = 3;
 
-/// Encodes an event as field number `field` of a message. `field` must be below 16.
-pub fn encode_event(field: u32, event: &Event, buf: &mut impl BufMut) {
-    let out = &mut BufferedSink::new(buf);
-    put_length(out, field, event_len(event));
-    put_event(out, event);
+/// Encodes events as a `cairn.v1.AtomicWrite`, without its own key and length prefix.
+pub fn put_atomic_write(out: &mut impl Sink, events: &[Event]) {
+    for event in events {
+        put_length(out, EVENTS, event_len(event));
+        put_event(out, event);
+    }
 }
 
 /// One decoded protobuf field.
@@ -279,9 +280,15 @@ pub(crate) fn key(tag: u32, wire_type: WireType) -> u8 {
 #[inline]
 pub fn put_number(out: &mut impl Sink, tag: u32, number: i64) {
     if number != 0 {
-        put_key(out, tag, WireType::Varint);
-        out.put_varint(number.cast_unsigned());
+        put_present_number(out, tag, number);
     }
+}
+
+/// Like [`put_number`], for an optional field that is set. Zero is encoded too.
+#[inline]
+pub fn put_present_number(out: &mut impl Sink, tag: u32, number: i64) {
+    put_key(out, tag, WireType::Varint);
+    out.put_varint(number.cast_unsigned());
 }
 
 /// Encodes the key and length prefix of field `tag`, which must be below 16. The caller then writes `len` bytes of contents.

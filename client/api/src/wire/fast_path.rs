@@ -18,14 +18,13 @@ use crate::v1::write_outcome::{self, Stored};
 use crate::v1::{PipelinedWrite, WriteOutcome, WriteResponse};
 use crate::wire::event::{delimited, key, length_delimited_len, number_len, put_length, put_number, varint};
 use crate::wire::field_numbers::{AFTER, ATOMIC_WRITES, EPOCH, PERSISTENCE_ID, REQUEST_ID, REQUESTS, WRITE, WRITER_ID};
+use crate::wire::write_response::{HIGHEST, OUTCOMES};
 
 // Field numbers of `cairn.v1.PipelineResponse` and its `Response`.
 const RESPONSES: u32 = 1;
 const RESPONSE_ID: u32 = 1;
 const WRITE_RESPONSE: u32 = 3;
-// Field numbers of `cairn.v1.WriteResponse`, `WriteOutcome` and `WriteOutcome.Stored`.
-const HIGHEST: u32 = 1;
-const OUTCOMES: u32 = 2;
+// Field numbers of `cairn.v1.WriteOutcome` and `WriteOutcome.Stored`.
 const STORED: u32 = 1;
 const PREVIOUS: u32 = 1;
 const POSITION: u32 = 2;
@@ -138,7 +137,7 @@ impl StoredResponse {
 
 impl From<StoredResponse> for Response {
     fn from(StoredResponse { request_id, highest, stored }: StoredResponse) -> Self {
-        let outcomes = vec![WriteOutcome { kind: Some(write_outcome::Kind::Stored(stored)) }];
+        let outcomes = [WriteOutcome { kind: Some(write_outcome::Kind::Stored(stored)) }].into();
         Self { request_id, kind: Some(response::Kind::Write(WriteResponse { highest, outcomes })) }
     }
 }
@@ -205,7 +204,7 @@ mod tests {
     fn write() -> impl Strategy<Value = request::Kind> {
         let fields = (bytes(), bytes(), option::of(number()), option::of(number()), vec(bytes(), 0..3));
         fields.prop_map(|(persistence_id, writer_id, epoch, after, atomic_writes)| {
-            request::Kind::Write(PipelinedWrite { persistence_id, writer_id, epoch, after, atomic_writes })
+            request::Kind::Write(PipelinedWrite { persistence_id, writer_id, epoch, after, atomic_writes: atomic_writes.into() })
         })
     }
 
@@ -227,8 +226,8 @@ mod tests {
     fn responses() -> impl Strategy<Value = PipelineResponse> {
         let outcome = prop_oneof![4 => stored().prop_map(write_outcome::Kind::Stored), 1 => Just(write_outcome::Kind::Refused(Box::default()))];
         let outcomes = vec(option::weighted(0.9, outcome).prop_map(|kind| WriteOutcome { kind }), 0..3);
-        let write =
-            (number(), outcomes).prop_map(|(highest, outcomes)| response::Kind::Write(WriteResponse { highest, outcomes }));
+        let write = (number(), outcomes)
+            .prop_map(|(highest, outcomes)| response::Kind::Write(WriteResponse { highest, outcomes: outcomes.into() }));
         let kind = prop_oneof![5 => write, 1 => Just(response::Kind::Failure(Failure::default()))];
         let response =
             (number(), option::weighted(0.9, kind)).prop_map(|(id, kind)| Response { request_id: id.cast_unsigned(), kind });

@@ -7,10 +7,13 @@
 //! Invariant: an invalid id or atomic write is reported when that write is converted, and does not affect other requests in the
 //! message.
 
-use bytes::Bytes;
-use prost::Message;
+use bytes::{Buf, BufMut, Bytes};
+use prost::encoding::{self, DecodeContext, WireType, int64, skip_field};
+use prost::{DecodeError, Message};
+use smallvec::SmallVec;
 
 use crate::v1::WriteRequest;
+use crate::wire::field_numbers::{AFTER, ATOMIC_WRITES, EPOCH, PERSISTENCE_ID, WRITER_ID};
 
 /// `cairn.v1.PipelineRequest`.
 #[derive(Clone, PartialEq, Message)]
@@ -72,23 +75,62 @@ pub mod pipeline_request {
 }
 
 /// `cairn.v1.WriteRequest`, with its strings and atomic writes left undecoded.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct PipelinedWrite {
     /// The persistence id, not yet validated as UTF-8.
-    #[prost(bytes = "bytes", tag = "1")]
     pub persistence_id: Bytes,
     /// The writer id, not yet validated as UTF-8.
-    #[prost(bytes = "bytes", tag = "2")]
     pub writer_id: Bytes,
     /// The epoch of the writer's claim.
-    #[prost(int64, optional, tag = "3")]
     pub epoch: Option<i64>,
     /// The expected highest sequence number of the journal.
-    #[prost(int64, optional, tag = "4")]
     pub after: Option<i64>,
-    /// Encoded `cairn.v1.AtomicWrite` messages.
-    #[prost(bytes = "bytes", repeated, tag = "5")]
-    pub atomic_writes: Vec<Bytes>,
+    /// Encoded `cairn.v1.AtomicWrite` messages. Nearly always there is one, which needs no allocation.
+    pub atomic_writes: SmallVec<Bytes, 1>,
+}
+
+impl PipelinedWrite {
+    /// The ids that are not empty, with their field numbers.
+    fn ids(&self) -> impl Iterator<Item = (u32, &Bytes)> {
+        [(PERSISTENCE_ID, &self.persistence_id), (WRITER_ID, &self.writer_id)].into_iter().filter(|(_, id)| !id.is_empty())
+    }
+
+    /// The integers that are set, with their field numbers.
+    fn numbers(&self) -> impl Iterator<Item = (u32, i64)> {
+        [(EPOCH, self.epoch), (AFTER, self.after)].into_iter().filter_map(|(tag, number)| Some((tag, number?)))
+    }
+}
+
+impl Message for PipelinedWrite {
+    fn encode_raw(&self, buf: &mut impl BufMut) {
+        self.ids().for_each(|(tag, id)| encoding::bytes::encode(tag, id, buf));
+        self.numbers().for_each(|(tag, number)| int64::encode(tag, &number, buf));
+        encoding::bytes::encode_repeated(ATOMIC_WRITES, &self.atomic_writes, buf);
+    }
+
+    fn merge_field(&mut self, tag: u32, wire_type: WireType, buf: &mut impl Buf, ctx: DecodeContext) -> Result<(), DecodeError> {
+        match tag {
+            PERSISTENCE_ID => encoding::bytes::merge(wire_type, &mut self.persistence_id, buf, ctx),
+            WRITER_ID => encoding::bytes::merge(wire_type, &mut self.writer_id, buf, ctx),
+            EPOCH => int64::merge(wire_type, self.epoch.get_or_insert_default(), buf, ctx),
+            AFTER => int64::merge(wire_type, self.after.get_or_insert_default(), buf, ctx),
+            ATOMIC_WRITES => {
+                let mut events = Bytes::new();
+                encoding::bytes::merge(wire_type, &mut events, buf, ctx).map(|()| self.atomic_writes.push(events))
+            }
+            _ => skip_field(wire_type, tag, buf, ctx),
+        }
+    }
+
+    fn encoded_len(&self) -> usize {
+        let ids = self.ids().map(|(tag, id)| encoding::bytes::encoded_len(tag, id));
+        let numbers = self.numbers().map(|(tag, number)| int64::encoded_len(tag, &number));
+        ids.chain(numbers).sum::<usize>() + encoding::bytes::encoded_len_repeated(ATOMIC_WRITES, &self.atomic_writes)
+    }
+
+    fn clear(&mut self) {
+        *self = Self::default();
+    }
 }
 
 impl From<WriteRequest> for PipelinedWrite {

@@ -6,7 +6,7 @@ use cairn_api::{Follow, FollowShard, Freshness, HighestReply, Listing, Recover, 
 use cairn_machine::{
     AbortUpload, AtomicWrite, Beginning, Claim, ClaimReply, Criteria, DeleteReply, DeleteSnapshot, DeleteSnapshots, DeleteTo,
     Event, Payload, PersistenceId, Position, Refusal, SaveId, SaveNumber, SaveReply, SaveSnapshot, SequenceNumber, ShardId,
-    SnapshotChunk, SnapshotData, StoredEvent, Timestamp, Write, WriteOutcome, WriteReply, WriterEpoch, WriterId,
+    SnapshotChunk, SnapshotData, StoredEvent, Timestamp, Write, WriteOutcome, WriteReply, WriterEpoch, WriterId, Written,
 };
 use proptest::collection::vec;
 use proptest::option;
@@ -178,7 +178,7 @@ proptest! {
 
     #[test]
     fn converting_arbitrary_bytes_to_a_write_does_not_panic(atomic_write in vec(any::<u8>(), 0..64)) {
-        let atomic_writes = vec![atomic_write.into()];
+        let atomic_writes = [Bytes::from(atomic_write)].into();
         let _ = Write::try_from(v1::PipelinedWrite { persistence_id: "p".into(), atomic_writes, ..Default::default() });
     }
 
@@ -312,10 +312,10 @@ proptest! {
         };
         let refusal = Refusal::Conflict { highest: known.highest, writer: known.writer, epoch: known.epoch };
         let refused = WriteOutcome::Refused(refusal.clone());
-        let written = WriteReply { highest: known.highest, check: None, outcomes: vec![stored, refused] };
+        let written = Written { highest: known.highest, check: None, outcomes: [stored, refused].into() };
         let wire = round_trip(reply::write_response(written.clone()).unwrap());
-        prop_assert_eq!(WriteReply::try_from(wire).unwrap(), written);
-        let checked = WriteReply { highest: known.highest, check: Some(refusal.clone()), outcomes: Vec::new() };
+        prop_assert_eq!(WriteReply::try_from(wire).unwrap(), written.into());
+        let checked = Written { highest: known.highest, check: Some(Box::new(refusal.clone())), outcomes: Default::default() };
         prop_assert_eq!(reply::write_response(checked).unwrap_err().refusal(), Some(refusal));
     }
 }

@@ -28,13 +28,16 @@ impl RequestKind {
 }
 
 /// Encodes to the same bytes as a `PipelineRequest` with these requests.
-#[derive(Default)]
 pub(super) struct Frame {
     requests: Vec<(u64, RequestKind, Body)>,
     encoded_len: usize,
 }
 
 impl Frame {
+    pub(super) fn with_capacity(requests: usize) -> Self {
+        Self { requests: Vec::with_capacity(requests), encoded_len: 0 }
+    }
+
     pub(super) fn push(&mut self, request_id: u64, kind: RequestKind, body: Body) {
         self.encoded_len += length_delimited_len(request_len(request_id, &body));
         self.requests.push((request_id, kind, body));
@@ -107,7 +110,7 @@ mod tests {
         let claim = ClaimRequest { persistence_id: "b".to_owned(), writer_id: "w".to_owned(), epoch_read: 3 };
         let highest = HighestRequest { persistence_id: "c".to_owned(), freshness: None, acknowledged_only: false };
         let ids = [0u64, 127, 70_000];
-        let mut frame = Frame::default();
+        let mut frame = Frame::with_capacity(3);
         frame.push(ids[0], RequestKind::Write, write.encode_to_vec().into());
         frame.push(ids[1], RequestKind::Claim, claim.encode_to_vec().into());
         frame.push(ids[2], RequestKind::Highest, highest.encode_to_vec().into());

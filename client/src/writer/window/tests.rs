@@ -130,7 +130,7 @@ impl World {
         let (sender, outcome) = oneshot::channel();
         let deadline = self.now + DEADLINE;
         let last = SequenceNumber(first.0 + events_in(name) - 1);
-        let ticket = self.window.push(Entry::new(first, LastNumbers::One(last), Bytes::new(), deadline, sender));
+        let ticket = self.window.push(Entry::new(first, LastNumbers::One(last), Body::default(), deadline, sender));
         self.by_ticket.insert(ticket, InTransit { ticket, first, name, epoch: self.epoch });
         self.outcomes.insert(name, outcome);
         self.deadlines.insert(ticket, deadline);

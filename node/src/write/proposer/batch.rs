@@ -39,6 +39,8 @@ impl<'a> BatchBuilder<'a> {
     /// Takes as many waiting commands of `term` as fit. The rest keep their order. Returns the commands, their callers, and the
     /// cost of the medium and large ones.
     pub(super) fn build(mut self, waiting: &mut VecDeque<Submission<Queued>>, term: u64) -> (Vec<Command>, Vec<Part>, usize) {
+        let queued = waiting.iter().take(BATCH_COMMANDS_MAX).map(|submission| submission.items.len());
+        self.commands.reserve_exact(queued.sum::<usize>().min(BATCH_COMMANDS_MAX));
         let mut left = Vec::new();
         while !self.is_full
             && waiting.front().is_some_and(|first| first.permits.pending_proposal.term() == term)

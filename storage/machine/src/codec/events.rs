@@ -8,7 +8,7 @@ use std::borrow::Borrow;
 use std::iter::FusedIterator;
 use std::ops::Range;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::DecodeError;
 use super::wire::{BufferedSink, Length, Reader, Sink, bytes_field, signed, varint};
@@ -35,16 +35,42 @@ pub struct TaggedEvent {
     pub position: Position,
 }
 
-/// Encodes events with strictly increasing sequence numbers. Fails with the encoded size if that exceeds `bytes_max`.
-pub(crate) fn encode_events(events: &[Event], bytes_max: usize) -> Result<Bytes, usize> {
-    let mut length = Length::default();
-    put_events(&mut length, events);
-    if length.0 > bytes_max {
-        return Err(length.0);
+/// Memory for the bodies of atomic writes that are encoded together and dropped soon. Small ones share a block.
+///
+/// The default expects none, and gives each body an allocation of its own.
+#[derive(Debug, Default)]
+pub struct Bodies {
+    block: BytesMut,
+    expected_bytes: usize,
+}
+
+impl Bodies {
+    /// A body keeps its whole block alive, so blocks are small.
+    const BLOCK_BYTES_MAX: usize = 8 * 1024;
+
+    /// For bodies of about `bytes` in total.
+    #[must_use]
+    pub fn expecting(bytes: usize) -> Self {
+        Self { block: BytesMut::new(), expected_bytes: bytes }
     }
-    let mut body = Vec::with_capacity(length.0);
-    put_events(&mut BufferedSink::new(&mut body), events);
-    Ok(Bytes::from(body))
+
+    /// Encodes events with strictly increasing sequence numbers. Fails with the encoded size if that exceeds `bytes_max`.
+    pub(crate) fn encode(&mut self, events: &[Event], bytes_max: usize) -> Result<Bytes, usize> {
+        let mut length = Length::default();
+        put_events(&mut length, events);
+        let Length(bytes) = length;
+        if bytes > bytes_max {
+            return Err(bytes);
+        }
+        if self.block.capacity() < bytes {
+            self.block = BytesMut::with_capacity(bytes.max(self.expected_bytes.min(Self::BLOCK_BYTES_MAX)));
+        }
+        self.expected_bytes = self.expected_bytes.saturating_sub(bytes);
+        put_events(&mut BufferedSink::new(&mut self.block), events);
+        // Splitting would allocate a reference count, which a body that fills its block does not need.
+        let body = if self.block.capacity() == bytes { std::mem::take(&mut self.block) } else { self.block.split() };
+        Ok(body.freeze())
+    }
 }
 
 /// Whether any event of this body carries a tag.

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::change::{Change, Decision, Head, SnapshotRecord, StoredWrite};
 use crate::codec::{BufferedSink, Sink, bytes_field, option, put_payload, put_upload, signed, varint};
 use crate::ids::SaveId;
-use crate::reply::{Refusal, Reply, TooMany, WriteOutcome, WriteReply};
+use crate::reply::{Refusal, Reply, TooMany, WriteOutcome, Written};
 
 /// Approximate size of the hash input for one small write.
 const DECISION_BYTES: usize = 192;
@@ -82,9 +82,9 @@ fn put_result<S: Sink, T>(out: &mut S, kind: u8, result: &Result<T, Refusal>, pu
     }
 }
 
-fn put_write_reply(out: &mut impl Sink, reply: &WriteReply) {
+fn put_write_reply(out: &mut impl Sink, reply: &Written) {
     varint(out, reply.highest.0);
-    option(out, reply.check.as_ref(), put_refusal);
+    option(out, reply.check.as_deref(), put_refusal);
     varint(out, reply.outcomes.len() as u64);
     for outcome in &reply.outcomes {
         match outcome {

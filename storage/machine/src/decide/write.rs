@@ -4,6 +4,7 @@
 //! gets the original reply, regardless of what happened in between. The exception is a write whose first event was permanently
 //! deleted and that is not the journal's last write, which gets `Forgotten`.
 
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::fencing::{WriterStatus, conflict, fence_write, supersede};
@@ -13,20 +14,20 @@ use crate::command::Write;
 use crate::event::AtomicWrite;
 use crate::ids::{Position, Timestamp, WriterId};
 use crate::limits::WRITER_ID_BYTES_MAX;
-use crate::reply::{Refusal, Reply, WriteOutcome, WriteReply};
+use crate::reply::{Refusal, Reply, WriteOutcome, Written};
 use crate::view::View;
 
 /// Decides each atomic write of the command in order.
 pub(super) fn decide<V: View>(view: &V, write: &Write, moment: Timestamp, buffers: &mut Buffers) -> Result<Decision, V::Error> {
     let head = head_or_new(view, &write.persistence_id)?;
     if write.atomic_writes.is_empty() {
-        let reply = WriteReply { highest: head.highest, check: check(&head, write).err(), outcomes: Vec::new() };
+        let reply = Written { highest: head.highest, check: check(&head, write).err().map(Box::new), outcomes: SmallVec::new() };
         return Ok(unchanged(Reply::Write(reply)));
     }
     let next_position = view.shard().next_position;
-    let Buffers { mut changes, mut outcomes } = std::mem::take(buffers);
+    let mut changes = std::mem::take(&mut buffers.changes);
     changes.reserve_exact(1 + write.atomic_writes.len());
-    outcomes.reserve_exact(write.atomic_writes.len());
+    let mut outcomes = SmallVec::with_capacity(write.atomic_writes.len());
     let mut attempt = Attempt { view, write, moment, head, next_position, changes, refused: false };
     for atomic_write in &write.atomic_writes {
         outcomes.push(attempt.outcome(atomic_write)?);
@@ -132,8 +133,8 @@ impl<V: View> Attempt<'_, V> {
         WriteOutcome::Stored { previous, position, timestamp }
     }
 
-    fn finish(mut self, outcomes: Vec<WriteOutcome>) -> Decision {
-        let reply = Reply::Write(WriteReply { highest: self.head.highest, check: None, outcomes });
+    fn finish(mut self, outcomes: SmallVec<WriteOutcome, 1>) -> Decision {
+        let reply = Reply::Write(Written { highest: self.head.highest, check: None, outcomes });
         let Some(Change::Append(last)) = self.changes.last() else {
             return Decision { reply, changes: self.changes };
         };

@@ -77,7 +77,7 @@ pub fn send_at(store: &mut MemoryStore, command: Command, moment: i64) -> Reply 
 
 pub fn send_write(store: &mut MemoryStore, write: Write) -> WriteReply {
     match send(store, Command::Write(write)) {
-        Reply::Write(reply) => reply,
+        Reply::Write(reply) => reply.into(),
         other => panic!("expected a write reply: {other:?}"),
     }
 }

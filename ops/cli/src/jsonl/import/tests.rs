@@ -39,7 +39,7 @@ impl MemoryTarget {
 
     fn apply(&self, write: Write) -> WriteReply {
         match self.execute(Command::Write(write)) {
-            Reply::Write(reply) => reply,
+            Reply::Write(reply) => reply.into(),
             other => panic!("expected a write reply, got {other:?}"),
         }
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_machine::{
     AbortUpload, AtomicWrite, Claim, ClaimReply, Command, Criteria, DeleteReply, DeleteSnapshotsReply, DeleteTo, Event, Invalid,
     PersistenceId, Position, Refusal, Reply, SaveId, SaveNumber, SaveReply, SaveSnapshot, SequenceNumber, SnapshotChunk,
-    SnapshotData, Timestamp, Write, WriteOutcome, WriteReply, WriterEpoch, WriterId,
+    SnapshotData, Timestamp, Write, WriteOutcome, WriterEpoch, WriterId, Written,
 };
 
 use crate::build::{save_id, writer};
@@ -235,7 +235,7 @@ impl Model {
         if stored_one {
             self.journals.insert(name.to_owned(), journal);
         }
-        (Reply::Write(WriteReply { highest, check, outcomes }), kinds)
+        (Reply::Write(Written { highest, check: check.map(Box::new), outcomes: outcomes.into() }), kinds)
     }
 
     /// The reply to a retry of an earlier atomic write, if this is or may be one.
