@@ -18,6 +18,10 @@ use cairn_bench_peers::{
 use clap::Parser;
 use json::Json;
 
+/// The allocator of `cairn bench` too. Every system's client shares the machine with its servers, and glibc's takes more of it.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Prefixes of the package variables that cargo sets for a program that it runs.
 const PACKAGE_VARIABLES: [&str; 3] = ["CARGO_MANIFEST_", "CARGO_PKG_", "OUT_DIR"];
 
