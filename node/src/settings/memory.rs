@@ -15,7 +15,7 @@ const AUTOMATIC_BYTES: std::ops::RangeInclusive<usize> = 128 * MIB..=1024 * MIB;
 const MEMTABLES_PER_SHARD: usize = 3;
 /// Bounds of a derived memtable size. Smaller ones leave many small files, and larger ones make a restart replay too much of the
 /// WAL.
-const MEMTABLE_BYTES: std::ops::RangeInclusive<usize> = MIB..=64 * MIB;
+const MEMTABLE_BYTES: std::ops::RangeInclusive<usize> = MIB..=128 * MIB;
 /// The memory of a small cached head.
 const HEAD_BYTES: usize = 340;
 /// The sizes without a budget.
@@ -151,7 +151,7 @@ mod tests {
             memory.budget_bytes.map(|_| sizes(&settings))
         };
         assert_eq!(automatic(GIB, 1), Some((21, 16, Some(48))));
-        assert_eq!(automatic(u64::MAX, 1), Some((64, 128, Some(704))));
+        assert_eq!(automatic(u64::MAX, 1), Some((128, 128, Some(512))));
         assert_eq!(automatic(GIB / 2, 2), None);
         assert_eq!(automatic(GIB, 2), Some((10, 16, Some(24))));
         assert_eq!(automatic(4 * GIB, 2), Some((42, 64, Some(96))));

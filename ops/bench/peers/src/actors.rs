@@ -31,10 +31,10 @@ const PREPARATION_LAG_MAX: Duration = Duration::from_secs(10);
 const PREPARING_WRITERS: usize = 1024;
 /// Concurrent recoveries, and concurrent reads while verifying.
 const READERS: usize = 128;
-/// Appends are measured for at least one second per this many journals, so that the window spans several flushes.
-const JOURNALS_PER_SECOND: f64 = 12_500.0;
+/// Appends are measured for at least one second per this many journals, so that the window spans several flushes and a compaction.
+const JOURNALS_PER_SECOND: f64 = 5_000.0;
 /// Upper limit of that minimum.
-const WINDOW_SECONDS_MAX: f64 = 10.0;
+const WINDOW_SECONDS_MAX: f64 = 20.0;
 /// How many journals have their highest sequence number verified, evenly spread.
 const HIGHEST_CHECKS_MAX: usize = 100_000;
 /// How many journals are also replayed.
@@ -65,9 +65,9 @@ impl std::error::Error for TooSlow {}
 /// Measures appends to random journals. With `restarts`, then also kills a node under that load and times its restart.
 pub(crate) async fn append(system: &Arc<dyn System>, plan: &Plan, actors: Actors, restarts: bool) -> Result<Sample> {
     let least = Duration::from_secs_f64((actors.journals as f64 / JOURNALS_PER_SECOND).min(WINDOW_SECONDS_MAX));
-    let (warm_up, window) = (plan.warm_up.max(least / 4), plan.duration.max(least));
-    // The measurement adds up to about 50,000 events a second.
-    let expected = actors.journals * actors.events + (warm_up + window).as_millis() as usize * 50;
+    let (warm_up, window) = (plan.warm_up.max(least / 8), plan.duration.max(least));
+    // The measurement adds up to about 70,000 events a second.
+    let expected = actors.journals * actors.events + (warm_up + window).as_millis() as usize * 70;
     // A real event takes about twice the log of a bare one.
     let journals = Journals::prepare(system, actors, if actors.shape == Shape::Real { 2 * expected } else { expected }).await?;
     let meter = Meter::start(warm_up, window);

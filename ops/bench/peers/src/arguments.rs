@@ -20,7 +20,7 @@ pub struct Arguments {
     /// Number of rounds. The systems run one after another in each round.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     rounds: u16,
-    /// Measurement time per point, in seconds. `actors-100k` takes at least 8, and `actors-1m` at least 10.
+    /// Measurement time per point, in seconds. `actors-100k`, `actors-1m` and `actors-real` take at least 20.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     seconds: f64,
     /// Warm-up time per point, in seconds.
