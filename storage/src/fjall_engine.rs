@@ -531,7 +531,7 @@ impl Keyspace for FjallKeyspace {
     fn is_compaction_blocked(&self) -> bool {
         // The single compaction worker blocks on a keyspace that is in a one-step major compaction, which delays all other
         // keyspaces too. In a level-by-level major compaction, L0 waits for the first steps.
-        self.shared.try_lock_compacting().is_none()
+        !self.compactor.is_compacting_long() && self.shared.try_lock_compacting().is_none()
     }
 }
 

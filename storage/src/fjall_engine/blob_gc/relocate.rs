@@ -21,8 +21,8 @@ use lsm_tree::compaction::{CompactionFilter, Factory, ItemAccessor, Verdict};
 use lsm_tree::{AnyTree, SeqNo};
 
 use crate::engine::IoPriority;
+use crate::fjall_engine::BLOBS_DIR;
 use crate::fjall_engine::write_back::{SstWriteBack, WriteBack};
-use crate::fjall_engine::{BLOBS_DIR, system_error};
 use crate::keys::varint;
 
 /// A set of blob file ids.
@@ -51,8 +51,8 @@ impl Relocation {
 struct Abandoned;
 
 /// Whether a compaction ended because of [`Relocation::is_abandoned`].
-pub(in crate::fjall_engine) fn is_abandoned(error: &fjall::Error) -> bool {
-    system_error(error).and_then(io::Error::get_ref).is_some_and(|cause| cause.is::<Abandoned>())
+pub(in crate::fjall_engine) fn is_abandoned(error: &lsm_tree::Error) -> bool {
+    matches!(error, lsm_tree::Error::Io(error) if error.get_ref().is_some_and(|cause| cause.is::<Abandoned>()))
 }
 
 thread_local! {

@@ -177,7 +177,9 @@ impl Levels {
             upper >= 2 * FILE_BYTES && (1..=upper * PARTIAL_RATIO).contains(&lower)
         };
         let tasks: Vec<_> = (2..LEVELS - 1).filter(is_large).map(|from| Task::Partial { from }).collect();
-        if self.top() == Some(1) && !tasks.is_empty() && 3 * self.bytes_to(2) > free_bytes() { tasks } else { Vec::new() }
+        // The smallest merge that frees a level.
+        let needed_bytes = self.bytes_to(if self.bytes_to(2) > TOP_BYTES_MAX { 3 } else { 2 });
+        if self.top() == Some(1) && !tasks.is_empty() && 5 * needed_bytes > free_bytes() { tasks } else { Vec::new() }
     }
 
     /// The next level to start, or the top level if there is no empty level above it.

@@ -80,8 +80,6 @@ struct Queue {
     short_bytes_max: u64,
     state: Mutex<State>,
     changed: Condvar,
-    /// Set only while `state` is locked.
-    is_stopped: Arc<AtomicBool>,
     compacted_bytes: AtomicU64,
 }
 
@@ -95,9 +93,21 @@ struct State {
     running: Option<PathBuf>,
     /// The keyspace and highest level of the current [`Reservation`].
     reserved: Option<(PathBuf, usize)>,
+    /// Set if the reservation is a long compaction's. Storing true abandons it.
+    long: Option<Arc<AtomicBool>>,
+    is_stopped: bool,
 }
 
 impl State {
+    fn abandon_long(&self) {
+        self.long.iter().for_each(|is_abandoned| is_abandoned.store(true, Ordering::Relaxed));
+    }
+
+    /// The highest reserved level of a keyspace.
+    fn reserved_in(&self, keyspace: &fjall::Keyspace) -> Option<usize> {
+        self.reserved.as_ref().filter(|(path, _)| path == keyspace.path()).map(|(_, level)| *level)
+    }
+
     fn add_waiting(&mut self, keyspace: &fjall::Keyspace) {
         if self.waiting.iter().all(|waiting| waiting.path() != keyspace.path()) {
             self.waiting.push_back(keyspace.clone());
@@ -128,7 +138,9 @@ impl<'a> Reservation<'a> {
 
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
-        self.queue.lock().reserved = None;
+        let mut state = self.queue.lock();
+        (state.reserved, state.long) = (None, None);
+        drop(state);
         self.queue.changed.notify_all();
         self.queue.schedule(self.keyspace);
     }
@@ -137,8 +149,8 @@ impl Drop for Reservation<'_> {
 impl CompactionWorker {
     /// Starts the thread, which inherits the caller's priority.
     pub(in crate::fjall_engine) fn start(database: Database, shared: Arc<Shared>, short_bytes_max: u64) -> std::io::Result<Self> {
-        let (state, changed, is_stopped, compacted_bytes) = Default::default();
-        let queue = Arc::new(Queue { shared, short_bytes_max, state, changed, is_stopped, compacted_bytes });
+        let (state, changed, compacted_bytes) = Default::default();
+        let queue = Arc::new(Queue { shared, short_bytes_max, state, changed, compacted_bytes });
         let served = Arc::clone(&queue);
         let thread = std::thread::Builder::new().name(THREAD_NAME.to_owned()).spawn(move || served.serve(&database, |_| true))?;
         Ok(Self { queue, thread: Some(thread) })
@@ -203,6 +215,14 @@ impl CompactionWorker {
         let mut state = self.queue.lock();
         state.waiting.retain(|waiting| waiting.path() != keyspace.path());
         state.postponed.retain(|postponed| postponed.path() != keyspace.path());
+        if state.reserved_in(keyspace).is_some() {
+            state.abandon_long();
+        }
+    }
+
+    /// Whether a long compaction is running.
+    pub(in crate::fjall_engine) fn is_compacting_long(&self) -> bool {
+        self.queue.lock().long.is_some()
     }
 
     /// Prevents further compactions from starting.
@@ -224,8 +244,9 @@ impl Queue {
     }
 
     fn stop(&self) {
-        let _state = self.lock();
-        self.is_stopped.store(true, Ordering::Relaxed);
+        let mut state = self.lock();
+        state.is_stopped = true;
+        state.abandon_long();
         self.changed.notify_all();
     }
 
@@ -240,7 +261,7 @@ impl Queue {
 
     /// Waits for the next keyspace and returns it with its highest reserved level. Returns `None` once stopped, or no longer needed.
     fn next(&self, is_needed: fn(&State) -> bool) -> Option<(fjall::Keyspace, usize)> {
-        let goes_on = |state: &State| is_needed(state) && !self.is_stopped.load(Ordering::Relaxed);
+        let goes_on = |state: &State| is_needed(state) && !state.is_stopped;
         let is_idle = |state: &mut State| state.waiting.is_empty() && goes_on(state);
         let mut state = self.lock();
         if state.waiting.is_empty() && !state.postponed.is_empty() {
@@ -254,7 +275,7 @@ impl Queue {
         let keyspace = if goes_on(&state) { state.waiting.pop_front() } else { None }?;
         state.postponed.retain(|postponed| postponed.path() != keyspace.path());
         state.running = Some(keyspace.path().to_owned());
-        let reserved = state.reserved.as_ref().filter(|(path, _)| path == keyspace.path()).map_or(LEVELS, |(_, level)| *level);
+        let reserved = state.reserved_in(&keyspace).unwrap_or(LEVELS);
         Some((keyspace, reserved))
     }
 
@@ -278,15 +299,14 @@ impl Queue {
         }));
         let failure = match served {
             Ok(Ok(())) => return,
-            Ok(Err(error)) if relocate::is_abandoned(&error) => None,
             Ok(Err(error)) => {
                 tracing::error!(%error, "background compaction failed");
-                Some(error)
+                error
             }
             // The panic hook has already reported the panic.
-            Err(_) => Some(fjall::Error::Poisoned),
+            Err(_) => fjall::Error::Poisoned,
         };
-        failure.into_iter().for_each(|error| self.shared.first_failure.record(BACKGROUND_COMPACTION, error));
+        self.shared.first_failure.record(BACKGROUND_COMPACTION, failure);
         self.stop();
         self.finish_keyspace();
     }
@@ -297,7 +317,8 @@ impl Queue {
         for task in before.due(reserved, || space.free_bytes(keyspace.path())) {
             let bytes = before.written_bytes(task);
             let is_long = task.leaves_room() && bytes > self.short_bytes_max;
-            let has_space = space.suffices_for(keyspace, task);
+            // Writes go on during a long compaction, and its partial output cannot be deleted.
+            let has_space = space.suffices_for(keyspace, task) && (!is_long || space.free_bytes(keyspace.path()) / 2 >= bytes);
             let exclusive = if is_long && has_space { self.shared.try_lock_compacting() } else { None };
             if !has_space || is_long && exclusive.is_none() {
                 tracing::debug!(keyspace = &**keyspace.name(), ?task, has_space, "background compaction is postponed");
@@ -342,10 +363,17 @@ impl Queue {
             self.finish_keyspace();
             let reservation = Reservation { queue: self, keyspace };
             reservation.release_above(level);
+            let is_abandoned = {
+                let mut state = self.lock();
+                let is_abandoned = Arc::new(AtomicBool::new(state.is_stopped));
+                Some(Arc::clone(state.long.insert(is_abandoned)))
+            };
             let substitute = || self.serve(database, |state| state.reserved.is_some());
             std::thread::Builder::new().name(THREAD_NAME.to_owned()).spawn_scoped(scope, substitute)?;
-            let relocation = Relocation { is_abandoned: Some(Arc::clone(&self.is_stopped)), ..relocation };
-            compact_and_relocate(database, keyspace, full(level, level), relocation)?;
+            match compact_and_relocate(database, keyspace, full(level, level), Relocation { is_abandoned, ..relocation }) {
+                Err(error) if relocate::is_abandoned(&error) => return Ok(()),
+                merged => merged?,
+            }
             // The input may be as large as the keyspace, and must not wait for the next compaction.
             ingest_dummy(keyspace)?;
             Ok(delete_obsolete_files(database, keyspace)?)

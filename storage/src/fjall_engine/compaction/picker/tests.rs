@@ -47,7 +47,9 @@ impl Model {
     fn next_task(&self, reserved: usize) -> Option<Task> {
         let free_bytes = self.disk_bytes - self.levels.bytes_to(LEVELS - 1);
         let task = *self.levels.due(reserved, || free_bytes).first()?;
-        if self.levels.written_bytes(task) / 4 * 5 <= free_bytes { Some(task) } else { self.next_task(*task.levels().end()) }
+        let bytes = self.levels.written_bytes(task);
+        let margin = if task.leaves_room() && bytes > 4 * FILE_BYTES { bytes } else { bytes / 4 };
+        if bytes + margin <= free_bytes { Some(task) } else { self.next_task(*task.levels().end()) }
     }
 
     fn run_compaction(&mut self, task: Task) {
@@ -102,7 +104,7 @@ fn write_amplification_stays_bounded_as_data_grows() {
 fn l0_is_compacted_until_the_disk_is_full() {
     for (runs, run_bytes) in [(125, 32 * MIB), (1_250, 32 * MIB), (12_500, 32 * MIB), (100_000, 4 * MIB), (300_000, 25 * KIB)] {
         let model = Model { disk_bytes: runs * run_bytes + GIB, ..Model::new([0; LEVELS]) }.ingest(runs, run_bytes);
-        assert!(model.written_bytes / (runs * run_bytes) <= 20, "{} bytes for {runs} runs", model.written_bytes);
+        assert!(model.written_bytes / (runs * run_bytes) <= 24, "{} bytes for {runs} runs", model.written_bytes);
     }
 }
 

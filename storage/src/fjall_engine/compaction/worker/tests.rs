@@ -72,8 +72,8 @@ impl Harness {
 
     async fn compacted(&self) {
         self.until("no compaction is due", |harness| {
-            let is_idle = harness.engine.shared.try_lock_compacting().is_some();
-            is_idle && harness.levels().due(LEVELS, || u64::MAX).is_empty()
+            let no_long_compaction = harness.engine.shared.try_lock_compacting();
+            no_long_compaction.is_some() && harness.levels().due(LEVELS, || u64::MAX).is_empty()
         })
         .await;
     }
@@ -360,12 +360,35 @@ async fn long_compaction_deletes_its_input() {
     harness.check();
 }
 
+#[test]
+fn long_compaction_needs_twice_its_size_free() {
+    let (mut harness, worker) = before_long_compaction();
+    let bytes = harness.levels().bytes[6];
+    harness.engine = harness.engine.with_free_bytes(move |_| Ok(2 * bytes - 1));
+    assert!(matches!(worker.queue.compact_once(&harness.engine.database, &harness.raw, LEVELS), Ok(TaskOutcome::Postponed)));
+}
+
+#[test]
+fn dropping_a_keyspace_abandons_only_its_own_long_compaction() {
+    let harness = four_levels();
+    let (worker, is_abandoned) = (&harness.engine.compactor, Arc::<AtomicBool>::default());
+    let _reservation = Reservation::of_all_levels(&worker.queue, &harness.raw);
+    worker.queue.lock().long = Some(Arc::clone(&is_abandoned));
+    let _exclusive = harness.engine.shared.try_lock_compacting();
+    assert!(!harness.keyspace.is_compaction_blocked(), "flushes still wait for L0");
+    harness.engine.open("other").expect("opens");
+    for (name, expected) in [("other", false), (NAME, true)] {
+        harness.engine.drop_keyspace(name).expect("drops");
+        assert_eq!(is_abandoned.load(Ordering::Relaxed), expected);
+    }
+}
+
 #[tokio::test]
 async fn abandoned_long_compaction_loses_nothing_and_resumes_after_a_restart() {
     let (harness, worker) = before_long_compaction();
     worker.stop();
     let outcome = worker.queue.compact_once(&harness.engine.database, &harness.raw, LEVELS);
-    assert!(outcome.is_err_and(|error| relocate::is_abandoned(&error)) && harness.levels().stacked[6]);
+    assert!(outcome.is_ok() && harness.levels().stacked[6]);
     harness.check();
     drop(worker);
     let harness = harness.reopened();
