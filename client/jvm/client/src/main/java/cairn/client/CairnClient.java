@@ -38,6 +38,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.Executor;
 import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 import java.util.function.Function;
 
@@ -256,10 +257,18 @@ public final class CairnClient implements AutoCloseable {
       String persistenceId, SnapshotCriteria criteria) {
     LoadRequest request =
         LoadRequest.newBuilder().setPersistenceId(persistenceId).setCriteria(criteria).build();
+    AtomicBoolean isFirst = new AtomicBoolean(true);
     return call(
         "snapshot load of",
         persistenceId,
-        attempt -> new SnapshotTransfer.Download(attempt, request));
+        attempt -> {
+          Runnable download = () -> new SnapshotTransfer.Download(attempt, request);
+          if (isFirst.getAndSet(false)) {
+            InlineRead.of(request).send(attempt, attempt::succeed, download);
+          } else {
+            download.run();
+          }
+        });
   }
 
   /** Deletes the matching snapshots. A retry spares those that are saved in the meantime. */

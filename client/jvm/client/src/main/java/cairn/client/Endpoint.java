@@ -8,9 +8,11 @@ import io.grpc.Metadata;
 import io.grpc.MethodDescriptor;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Objects;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Supplier;
+import java.util.stream.Stream;
 
 /** The connection to one address. */
 final class Endpoint {
@@ -22,6 +24,7 @@ final class Endpoint {
   private final Supplier<Metadata> headers;
   private ManagedChannel channel;
   private Pipeline pipeline;
+  private Pipeline inlineReads;
   private long lastReconnect = System.nanoTime();
 
   Endpoint(String address, Credentials credentials, Executor loop, Supplier<Metadata> headers) {
@@ -49,10 +52,9 @@ final class Endpoint {
     retired.removeIf(ManagedChannel::isTerminated);
     retired.add(channel.shutdown());
     channel = next;
-    if (pipeline != null) {
-      pipeline.retire();
-      pipeline = null;
-    }
+    Stream.of(pipeline, inlineReads).filter(Objects::nonNull).forEach(Pipeline::retire);
+    pipeline = null;
+    inlineReads = null;
   }
 
   <Q, R> ClientCall<Q, R> start(MethodDescriptor<Q, R> method, ClientCall.Listener<R> listener) {
@@ -78,10 +80,16 @@ final class Endpoint {
   }
 
   Pipeline pipeline() {
-    if (pipeline == null || pipeline.isClosed()) {
-      pipeline = new Pipeline(this, loop);
-    }
-    return pipeline;
+    return pipeline = reopened(pipeline);
+  }
+
+  /** A second pipeline, so that the responses to writes do not queue behind events. */
+  Pipeline inlineReads() {
+    return inlineReads = reopened(inlineReads);
+  }
+
+  private Pipeline reopened(Pipeline last) {
+    return last == null || last.isClosed() ? new Pipeline(this, loop) : last;
   }
 
   void close() {

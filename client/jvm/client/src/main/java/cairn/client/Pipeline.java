@@ -102,12 +102,17 @@ final class Pipeline extends ClientCall.Listener<PipelineResponse> {
       }
       waiting.remove();
       inFlight.put(pending.request.getRequestId(), pending);
-      if (!pending.request.hasHighest()) {
+      if (!pending.request.hasHighest() && !isInlineRead(pending.request)) {
         pending.attempt.markSent();
       }
       batch.addRequests(pending.request);
     }
     return batch.build();
+  }
+
+  /** This client's recoveries never claim. */
+  private static boolean isInlineRead(Request request) {
+    return request.hasReplay() || request.hasRecover();
   }
 
   @Override
@@ -130,7 +135,9 @@ final class Pipeline extends ClientCall.Listener<PipelineResponse> {
       }
       if (response.hasFailure()) {
         pending.attempt.fail(response.getFailure());
-      } else if (response.getKindCase().name().equals(pending.request.getKindCase().name())) {
+      } else if (isInlineRead(pending.request)
+          ? response.hasShort()
+          : response.getKindCase().name().equals(pending.request.getKindCase().name())) {
         pending.then.accept(response);
       } else {
         pending.attempt.fail(Failures.unavailable("the response does not match the request"));

@@ -56,7 +56,22 @@ final class ResumingCursor<Q, R> implements Cursor<R> {
               Reason.REASON_INVALID, "the previous call of next() has not completed"));
       return;
     }
+    boolean isFirst = waiting == null;
     waiting = attempt;
+    Optional<InlineRead<Optional<R>>> inline = isFirst ? progress.inline() : Optional.empty();
+    inline.ifPresentOrElse(
+        read ->
+            read.send(
+                attempt,
+                whole -> {
+                  finished = true;
+                  attempt.succeed(whole);
+                },
+                () -> pullFromStream(attempt)),
+        () -> pullFromStream(attempt));
+  }
+
+  private void pullFromStream(Attempt<Optional<R>> attempt) {
     attempt.onFailure(this::cancel);
     if (stream == null) {
       stream = new Stream(attempt.endpoint());

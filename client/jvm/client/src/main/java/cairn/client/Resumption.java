@@ -11,6 +11,11 @@ interface Resumption<Q, R> {
   /** The request for everything that has not been delivered yet. */
   Q request();
 
+  /** A way to get everything in one response, if there is one. */
+  default Optional<InlineRead<Optional<R>>> inline() {
+    return Optional.empty();
+  }
+
   /** Records a response. Returns a failure if the response does not continue the earlier ones. */
   Optional<Failure> advance(R response);
 

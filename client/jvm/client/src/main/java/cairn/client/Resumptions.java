@@ -51,6 +51,11 @@ final class Resumptions {
     }
 
     @Override
+    public Optional<InlineRead<Optional<ReadResponse>>> inline() {
+      return Optional.of(InlineRead.of(request()));
+    }
+
+    @Override
     public Optional<Failure> advance(ReadResponse response) {
       if (response.hasState() && state == null) {
         state = response.getState();

@@ -12,18 +12,26 @@ import cairn.api.v1.Failure;
 import cairn.api.v1.PipelineResponse.Response;
 import cairn.api.v1.ReadResponse;
 import cairn.api.v1.Reason;
+import cairn.api.v1.RecoverResponse;
 import cairn.api.v1.ReplayEnd;
+import cairn.api.v1.ReplayResponse;
 import cairn.api.v1.Retry;
+import cairn.api.v1.ShortAnswer;
+import cairn.api.v1.SnapshotCriteria;
+import cairn.api.v1.SnapshotInfo;
 import cairn.api.v1.StoredEvent;
 import cairn.api.v1.WriteOutcome;
 import cairn.api.v1.WriteRequest;
 import cairn.api.v1.WriteResponse;
 import cairn.testing.Eventually;
+import com.google.protobuf.ByteString;
+import com.google.protobuf.Message;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletionStage;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -143,6 +151,47 @@ class RetryTest {
         .setState(ReplayEnd.newBuilder().setHighest(highest).setDeletedTo(deletedTo))
         .addEvents(StoredEvent.newBuilder().setEvent(Event.newBuilder().setSequenceNumber(number)))
         .build();
+  }
+
+  private void answerInline(Message.Builder... messages) {
+    node.inline =
+        ShortAnswer.newBuilder()
+            .addAllMessages(Stream.of(messages).map(each -> each.build().toByteString()).toList())
+            .build();
+  }
+
+  @Test
+  void shortReadNeedsNoRpc() {
+    ReadResponse page = page(1, 0, 1);
+    answerInline(
+        ReplayResponse.newBuilder().setState(page.getState()).addAllEvents(page.getEventsList()),
+        ReplayResponse.newBuilder().setEnd(page.getState()));
+    Cursor<ReadResponse> cursor = client.read("a", 1, Long.MAX_VALUE, 10);
+    assertEquals(Optional.of(page), await(cursor.next()));
+    assertEquals(Optional.empty(), await(cursor.next()));
+    assertEquals(List.of(), node.reads);
+  }
+
+  @Test
+  void smallSnapshotNeedsNoRpc() {
+    SnapshotInfo info = SnapshotInfo.newBuilder().setBytesTotal(2).build();
+    ByteString half = ByteString.copyFromUtf8("x");
+    answerInline(
+        RecoverResponse.newBuilder().setSnapshot(info),
+        RecoverResponse.newBuilder().setSnapshotData(half),
+        RecoverResponse.newBuilder().setSnapshotData(half),
+        RecoverResponse.newBuilder().setEvents(ReplayResponse.getDefaultInstance()));
+    assertEquals(
+        Optional.of(new Snapshot(info, half.concat(half))),
+        await(client.loadSnapshot("a", SnapshotCriteria.getDefaultInstance())));
+  }
+
+  @Test
+  void failedInlineReadIsRetriedAsAnRpc() {
+    node.inline = null;
+    node.onRead = _ -> page(1, 0, 1);
+    assertEquals(Optional.of(page(1, 0, 1)), await(client.read("a", 1, 1, 1).next()));
+    assertEquals(1, node.reads.size());
   }
 
   @Test

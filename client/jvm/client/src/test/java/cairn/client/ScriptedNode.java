@@ -8,6 +8,7 @@ import cairn.api.v1.PipelineResponse;
 import cairn.api.v1.PipelineResponse.Response;
 import cairn.api.v1.ReadRequest;
 import cairn.api.v1.ReadResponse;
+import cairn.api.v1.ShortAnswer;
 import cairn.api.v1.StatusRequest;
 import cairn.api.v1.StatusResponse;
 import cairn.api.v1.StreamsGrpc;
@@ -38,6 +39,9 @@ final class ScriptedNode implements AutoCloseable {
   /** The only message of the nth read, after which the stream breaks. */
   volatile IntFunction<ReadResponse> onRead;
 
+  /** The response to every inline read. By default it declines. If null, the stream breaks. */
+  volatile ShortAnswer inline = ShortAnswer.getDefaultInstance();
+
   private final Server server;
 
   ScriptedNode() throws IOException {
@@ -60,6 +64,14 @@ final class ScriptedNode implements AutoCloseable {
   @Override
   public void close() {
     server.shutdownNow();
+  }
+
+  private Optional<Response.Builder> respond(PipelineRequest.Request request) {
+    if (!request.hasWrite()) {
+      return Optional.ofNullable(inline).map(Response.newBuilder()::setShort);
+    }
+    writes.add(request.getWrite());
+    return onWrite.apply(writes.size() - 1);
   }
 
   private static final class Cluster extends ClusterGrpc.ClusterImplBase {
@@ -93,9 +105,7 @@ final class ScriptedNode implements AutoCloseable {
         @Override
         public void onMessage(PipelineRequest message) {
           PipelineRequest.Request request = message.getRequests(0);
-          writes.add(request.getWrite());
-          onWrite
-              .apply(writes.size() - 1)
+          respond(request)
               .ifPresentOrElse(
                   response ->
                       call.sendMessage(

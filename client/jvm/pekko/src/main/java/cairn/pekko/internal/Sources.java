@@ -2,6 +2,7 @@ package cairn.pekko.internal;
 
 import cairn.api.v1.JournalInfo;
 import cairn.api.v1.ListRequest;
+import cairn.api.v1.ReadResponse;
 import cairn.api.v1.StatusResponse;
 import cairn.api.v1.StoredEvent;
 import cairn.api.v1.SubscribeRequest;
@@ -15,6 +16,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionStage;
 import java.util.function.Supplier;
 import org.apache.pekko.Done;
 import org.apache.pekko.NotUsed;
@@ -28,7 +30,7 @@ import org.apache.pekko.stream.javadsl.Source;
 public final class Sources {
   private static final int SLICES = 1024;
   private static final int LIST_PAGE_JOURNALS = 1000;
-  private static final int READS_IN_FLIGHT_MAX = 16;
+  private static final int READS_IN_FLIGHT_MAX = 64;
 
   /** The size of an offset: a header, and a varint for each shard's position, here up to 2^35. */
   private static final int OFFSET_HEADER_BYTES = 19;
@@ -188,19 +190,36 @@ public final class Sources {
     return ofKind(written, false);
   }
 
-  /** Only its last event tells what a journal holds. A durable state always has one. */
+  /** The first event in an inclusive range. */
+  public CompletionStage<Optional<StoredEvent>> first(String persistenceId, long from, long to) {
+    Cursor<ReadResponse> cursor = client.read(persistenceId, from, to, 1);
+    return firstEvent(cursor).whenComplete((_, _) -> cursor.close());
+  }
+
+  private static CompletionStage<Optional<StoredEvent>> firstEvent(Cursor<ReadResponse> cursor) {
+    return cursor
+        .next()
+        .thenCompose(page ->
+            page.isPresent() && page.get().getEventsCount() == 0
+                ? firstEvent(cursor)
+                : CompletableFuture.completedFuture(page.map(events -> events.getEvents(0))));
+  }
+
+  /**
+   * Only its events tell what a journal holds, and a durable state always has one. The first is
+   * cheaper to read, but only the last shows that a state is deleted.
+   */
   private Source<String, NotUsed> ofKind(Source<String, NotUsed> ids, boolean states) {
     return ids.mapAsync(
             READS_IN_FLIGHT_MAX,
             id ->
-                client
-                    .readLast(id)
-                    .thenApply(last -> isOfKind(last, states) ? List.of(id) : List.<String>of()))
+                (states ? client.readLast(id) : first(id, 1, Long.MAX_VALUE))
+                    .thenApply(event -> isOfKind(event, states) ? List.of(id) : List.<String>of()))
         .mapConcat(matching -> matching);
   }
 
-  private static boolean isOfKind(Optional<StoredEvent> last, boolean states) {
-    boolean isState = last.isPresent() && Revisions.isRevision(last.get().getEvent());
-    return states ? isState && !Revisions.isDeletion(last.get().getEvent()) : !isState;
+  private static boolean isOfKind(Optional<StoredEvent> stored, boolean states) {
+    boolean isState = stored.isPresent() && Revisions.isRevision(stored.get().getEvent());
+    return states ? isState && !Revisions.isDeletion(stored.get().getEvent()) : !isState;
   }
 }

@@ -4,7 +4,6 @@ import cairn.api.v1.FollowResponse;
 import cairn.api.v1.ReadResponse;
 import cairn.api.v1.StoredEvent;
 import cairn.client.CairnClient;
-import cairn.client.Cursor;
 import cairn.pekko.internal.Clients;
 import cairn.pekko.internal.Payloads;
 import cairn.pekko.internal.Revisions;
@@ -18,7 +17,6 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.NoSuchElementException;
 import java.util.Optional;
-import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 import org.apache.pekko.NotUsed;
 import org.apache.pekko.actor.ExtendedActorSystem;
@@ -205,17 +203,7 @@ public final class CairnReadJournal
   }
 
   private CompletionStage<Optional<StoredEvent>> load(String persistenceId, long sequenceNr) {
-    Cursor<ReadResponse> cursor = client.read(persistenceId, sequenceNr, sequenceNr, 1);
-    return firstEvent(cursor).whenComplete((_, _) -> cursor.close());
-  }
-
-  private static CompletionStage<Optional<StoredEvent>> firstEvent(Cursor<ReadResponse> cursor) {
-    return cursor
-        .next()
-        .thenCompose(page ->
-            page.isPresent() && page.get().getEventsCount() == 0
-                ? firstEvent(cursor)
-                : CompletableFuture.completedFuture(page.map(events -> events.getEvents(0))));
+    return sources.first(persistenceId, sequenceNr, sequenceNr);
   }
 
   private List<EventEnvelope> envelopes(String persistenceId, StoredEvent stored) {
