@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use cairn_api::Freshness;
 use cairn_api::v1::{self, recover_response};
 use cairn_machine::{ClaimReply, Criteria, Invalid, SequenceNumber, WriterEpoch, WriterId};
 use futures::StreamExt;
@@ -145,6 +146,18 @@ impl RecoverRequest {
         self.journal.client().router().receive(&self.journal.target(), effect, self.journal.deadline(), open, read).await
     }
 
+    fn request(&self, writer: Option<&WriterId>) -> v1::RecoverRequest {
+        v1::RecoverRequest::from(cairn_api::Recover {
+            persistence_id: self.journal.persistence_id().clone(),
+            writer: writer.cloned(),
+            former_epoch: self.former_epoch,
+            criteria: self.criteria,
+            to: self.to,
+            max: self.max,
+            whole_writes: true,
+        })
+    }
+
     /// Makes one attempt. Only the first is an inline read, because it may have failed due to requests ahead of it in the
     /// pipeline.
     fn open(
@@ -154,17 +167,8 @@ impl RecoverRequest {
         is_first: bool,
     ) -> impl Future<Output = Result<Messages<v1::RecoverResponse>, Failed>> + use<> {
         // Every attempt uses the same writer id, so the claim is applied once.
-        let request = cairn_api::Recover {
-            persistence_id: self.journal.persistence_id().clone(),
-            writer: writer.cloned(),
-            former_epoch: self.former_epoch,
-            criteria: self.criteria,
-            to: self.to,
-            max: self.max,
-            whole_writes: true,
-        };
+        let request = self.request(writer);
         let kind = if writer.is_some() { RequestKind::Recover } else { RequestKind::RecoverWithoutClaim };
-        let request = v1::RecoverRequest::from(request);
         let call_deadline = self.journal.client().call_deadline();
         async move {
             let inline =
@@ -227,6 +231,31 @@ impl RecoverRequest {
     }
 }
 
+/// Like [`Journal::load_snapshot`], as an inline read, so that many can run at once in little memory. The outer `None` means that
+/// the caller must use that method: the snapshot is too large, the node declined, or the read is not linearizable.
+///
+/// # Errors
+///
+/// See [`Error`].
+pub async fn load_small_snapshot(journal: &Journal, criteria: Criteria) -> Result<Option<Option<Snapshot>>, Error> {
+    if journal.freshness() != Freshness::Strong {
+        return Ok(None);
+    }
+    let recovery = journal.recover().without_claim().criteria(criteria).max(0);
+    let (request, call_deadline) = (&recovery.request(None), journal.client().call_deadline());
+    let attempt = |node: Arc<Node>| async move {
+        let answer = node.read_inline(RequestKind::RecoverWithoutClaim, request, call_deadline).await?;
+        Ok(answer.into_messages().map(Incoming::of))
+    };
+    let answer = journal.client().router().call(&journal.read_target(), Effect::Read, journal.deadline(), attempt).await?;
+    let Some(incoming) = answer else { return Ok(None) };
+    match recovery.head(incoming, None).await {
+        Ok(recovered) => Ok(Some(recovered.snapshot)),
+        Err(Incomplete::Failed(_)) => Ok(None),
+        Err(Incomplete::Error(error)) => Err(error),
+    }
+}
+
 /// Only events may follow the claim and the snapshot.
 fn replayed(message: v1::RecoverResponse) -> Result<v1::ReplayResponse, Status> {
     match message.kind {
@@ -248,7 +277,7 @@ mod tests {
         let request = MemoryCairn::new().client().journal("account").expect("valid id").recover();
         for (bytes, is_complete) in [(3, false), (4, true)] {
             let kinds = [Kind::Snapshot(info()), Kind::SnapshotData(vec![7; bytes].into()), Kind::Events(Default::default())];
-            let incoming = Incoming::of(kinds.into_iter().map(|kind| v1::RecoverResponse { kind: Some(kind) }));
+            let incoming = Incoming::of(kinds.into_iter().map(|kind| Ok(v1::RecoverResponse { kind: Some(kind) })));
             assert_eq!(request.head(incoming, None).await.is_ok(), is_complete);
         }
     }

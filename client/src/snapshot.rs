@@ -474,7 +474,7 @@ pub(crate) mod tests {
         let journal = MemoryCairn::new().client().journal("account").expect("valid id");
         let received = async |bytes: usize| {
             let kinds = [v1::load_response::Kind::Snapshot(info()), v1::load_response::Kind::Data(vec![7; bytes].into())];
-            receive(&journal, Incoming::of(kinds.into_iter().map(|kind| v1::LoadResponse { kind: Some(kind) }))).await
+            receive(&journal, Incoming::of(kinds.into_iter().map(|kind| Ok(v1::LoadResponse { kind: Some(kind) })))).await
         };
         assert!(matches!(received(3).await, Err(Incomplete::Failed(_))), "a truncated snapshot is retried");
         assert!(matches!(received(4).await, Ok(Some(_))));

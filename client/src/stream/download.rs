@@ -41,13 +41,12 @@ impl From<Error> for Incomplete {
 }
 
 impl<M> Incoming<M> {
-    /// Mocks a stream that yields `messages` and ends normally.
-    #[cfg(test)]
-    pub(crate) fn of(messages: impl Iterator<Item = M> + Send + 'static) -> Self
+    /// A stream whose messages have all arrived.
+    pub(crate) fn of(messages: impl Iterator<Item = Result<M, tonic::Status>> + Send + 'static) -> Self
     where
         M: 'static,
     {
-        Self { messages: Box::pin(futures::stream::iter(messages.map(Ok))), address: String::new(), idle_timeout: Duration::MAX }
+        Self { messages: Box::pin(futures::stream::iter(messages)), address: String::new(), idle_timeout: Duration::MAX }
     }
 
     /// Returns the next message, or `None` at the end of the stream.

@@ -13,9 +13,12 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use anyhow::Context;
+use cairn_client::internals::load_small_snapshot;
 use cairn_client::{Cairn, Deletion, Error, Journal, Listing, NewSnapshot, Snapshot};
 use cairn_machine::limits::SNAPSHOT_BYTES_MAX;
 use cairn_machine::{Criteria, Event, PersistenceId, SequenceNumber, WriteOutcome, WriterId};
+use futures::future::join_all;
+use futures::stream::TryChunksError;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncBufRead;
@@ -45,6 +48,10 @@ See ops/docs/import-export.md."#;
 /// Writer id of the placeholder event for a fully deleted journal. It is fixed, so that a second run repeats the same write.
 const WRITER: &str = "cairn-import-emptied";
 
+/// Journals whose small snapshots an export loads concurrently.
+const JOURNALS_AHEAD: usize = 128;
+/// The most such loads for one journal. Each returns up to 128 KiB.
+const LOADS_AHEAD: usize = 4;
 /// Maximum number of concurrent saves.
 const SAVES_IN_FLIGHT_MAX: usize = 32;
 /// Maximum total size of concurrent saves. A larger snapshot is saved alone.
@@ -112,23 +119,54 @@ pub(super) async fn export_file(file: &Path, prefix: &str, from: &FromNode, opti
 
 /// Writes the snapshots of all journals that match `prefix`, newest first within each journal.
 async fn export(source: &Source, prefix: &str, out: impl Write, progress: impl Fn(u64)) -> anyhow::Result<Counts> {
-    let (mut journals, mut out, mut counts) = (source.journals(prefix), BufWriter::new(out), Counts::default());
-    while let Some(listing) = journals.next().await? {
-        export_journal(&source.journal(&listing.persistence_id), &listing, &mut out, &mut counts, &progress).await?;
+    let (mut out, mut counts) = (BufWriter::new(out), Counts::default());
+    let mut groups = source.journals(prefix).into_stream().try_chunks(JOURNALS_AHEAD);
+    while let Some(listings) = groups.try_next().await.map_err(|TryChunksError(_, error)| error)? {
+        // No load is in flight while lines are written, because it could time out on a slow output.
+        let journals = Vec::from_iter(listings.into_iter().map(|listing| (source.journal(&listing.persistence_id), listing)));
+        let loaded = join_all(journals.iter().map(|(journal, listing)| load_ahead(journal, listing))).await;
+        for ((journal, listing), loaded) in journals.iter().zip(loaded) {
+            export_journal(journal, listing, loaded?, &mut out, &mut counts, &progress).await?;
+        }
     }
     out.flush()?;
     Ok(counts)
 }
 
-/// Writes the lines of one journal, which may have changed since it was listed.
+/// The results of a journal's first loads, newest first, as far as the snapshots are small. `None` is the end.
+async fn load_ahead(journal: &Journal, listing: &Listing) -> Result<Vec<Option<Snapshot>>, Error> {
+    let (mut loaded, mut next) = (Vec::new(), (listing.snapshots > 0).then_some(SequenceNumber::MAX));
+    while let Some(number) = next.filter(|_| loaded.len() < LOADS_AHEAD)
+        && let Some(found) = load_small_snapshot(journal, up_to(number)).await?
+    {
+        next = found.as_ref().and_then(below);
+        loaded.push(found);
+    }
+    Ok(loaded)
+}
+
+fn up_to(sequence_number_max: SequenceNumber) -> Criteria {
+    Criteria { sequence_number_max, ..Criteria::LATEST }
+}
+
+fn below(snapshot: &Snapshot) -> Option<SequenceNumber> {
+    snapshot.info.sequence_number.0.checked_sub(1).map(SequenceNumber)
+}
+
+/// Writes the lines of one journal, which may have changed since it was listed. `loaded` comes from [`load_ahead`].
 async fn export_journal(
     journal: &Journal,
     listing: &Listing,
+    loaded: Vec<Option<Snapshot>>,
     out: &mut impl Write,
     counts: &mut Counts,
     progress: impl Fn(u64),
 ) -> anyhow::Result<()> {
-    let load = |sequence_number_max| journal.load_snapshot(Criteria { sequence_number_max, ..Criteria::LATEST });
+    let mut loaded = loaded.into_iter();
+    let mut load = async |number| match loaded.next() {
+        Some(found) => Ok(found),
+        None => journal.load_snapshot(up_to(number)).await,
+    };
     let mut next = if listing.snapshots > 0 { load(SequenceNumber::MAX).await? } else { None };
     // The snapshots were deleted since the listing, and perhaps the events too. Without a `deleted_to` line, the events exported
     // earlier would be mistaken for the journal's full history.
@@ -141,14 +179,13 @@ async fn export_journal(
         )?;
         counts.emptied_journals += 1;
     }
-    // Load one at a time: a prefetched load could time out while earlier snapshots are written.
     while let Some(snapshot) = next.take() {
-        let below = snapshot.info.sequence_number.0.checked_sub(1);
+        let below = below(&snapshot);
         write_line(out, &Text::from(snapshot))?;
         counts.snapshots += 1;
         progress(counts.snapshots);
         if let Some(below) = below {
-            next = load(SequenceNumber(below)).await?;
+            next = load(below).await?;
         }
     }
     Ok(())
@@ -310,6 +347,24 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn only_a_few_small_snapshots_are_loaded_ahead_and_all_are_exported() {
+        let cairn = MemoryCairn::new().client();
+        for (name, sizes, ahead) in [("few", &[1, 1][..], 3), ("large", &[1, 200_000, 1], 1), ("many", &[1; 9], LOADS_AHEAD)] {
+            let journal = cairn.journal(name).expect("a valid id");
+            for (number, bytes) in (1..).zip(sizes) {
+                let payload = Payload { bytes: vec![1; *bytes].into(), ..Payload::default() };
+                let snapshot = NewSnapshot { sequence_number: SequenceNumber(number), payload, ..NewSnapshot::default() };
+                journal.save_snapshot(snapshot).await.expect("is saved");
+            }
+            let listing = cairn.journals(name).next().await.expect("is read").expect("it has snapshots");
+            assert_eq!(load_ahead(&journal, &listing).await.expect("is read").len(), ahead, "{name}");
+            let local = journal.with_freshness(cairn_client::Freshness::Local);
+            assert!(load_ahead(&local, &listing).await.expect("is read").is_empty(), "an inline load would need the leader");
+            assert_eq!(exported(&cairn, name).await.split_inclusive(|byte| *byte == b'\n').count(), sizes.len(), "{name}");
+        }
+    }
+
+    #[tokio::test]
     async fn emptied_journal_keeps_its_number_and_existing_events_are_kept() {
         let (from, to) = (MemoryCairn::new().client(), MemoryCairn::new().client());
         let append = async |cairn: &Cairn, name: &str, count| {
@@ -343,7 +398,8 @@ mod tests {
         journal.delete_to(SequenceNumber::MAX, Deletion::Permanent).await.expect("is deleted");
         journal.delete_snapshots(Criteria::LATEST).await.expect("is deleted");
         let mut counts = Counts::default();
-        export_journal(&journal, &listing, &mut io::sink(), &mut counts, drop).await.expect("is exported");
+        let loaded = load_ahead(&journal, &listing).await.expect("is read");
+        export_journal(&journal, &listing, loaded, &mut io::sink(), &mut counts, drop).await.expect("is exported");
         assert_eq!(counts, Counts { snapshots: 0, emptied_journals: 1 });
     }
 
