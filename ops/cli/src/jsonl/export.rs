@@ -12,17 +12,22 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::sync::Arc;
 
 use anyhow::Result;
 use cairn_client::{Error, Listing, Replay};
 use cairn_machine::{PersistenceId, SequenceNumber, ShardId, StoredEvent};
-use futures::TryStreamExt;
+use futures::{FutureExt, Stream, TryFutureExt, TryStreamExt};
+use tokio::sync::Semaphore;
 
 use crate::client::source::{Range, Source};
 use crate::jsonl::format::Line;
 
-/// Number of replays prefetched. Each buffers one message.
-const REPLAYS_AHEAD: usize = 8;
+/// Number of short replays prefetched. With fewer, an export of short journals waits for round trips.
+const REPLAYS_AHEAD: usize = 64;
+/// A journal with more events counts as [`LONG_REPLAY_WEIGHT`] short ones, because its stream buffers a megabyte.
+const SHORT_EVENTS_MAX: u64 = 256;
+const LONG_REPLAY_WEIGHT: u32 = 8;
 /// The buffer is flushed at the first atomic write boundary after it reaches this size.
 const BUFFER_BYTES: usize = 256 * 1024;
 
@@ -121,20 +126,35 @@ async fn by_id<W: Write, P: Fn(u64)>(
     writer: &mut LineWriter<'_, W, P>,
     holes: &mut Holes,
 ) -> Result<()> {
-    let journals = source.journals(prefix).into_stream().map_ok(|journal| journal.persistence_id);
     let begin = |persistence_id: PersistenceId| async move {
         let mut events = Events::new(source, persistence_id);
         // Prefetch the first message.
         let first = events.next().await?;
         Ok::<_, Error>((first, events))
     };
-    let mut started = std::pin::pin!(journals.map_ok(begin).try_buffered(REPLAYS_AHEAD));
+    let mut started = std::pin::pin!(prefetched(source.journals(prefix).into_stream(), begin));
     while let Some((first, events)) = started.try_next().await? {
         if let Some(first) = first {
             events.write_from(first, writer, holes).await?;
         }
     }
     Ok(())
+}
+
+/// Runs `begin` for the next journals concurrently, and yields the results in order.
+fn prefetched<T, Begun: Future<Output = Result<T, Error>>>(
+    journals: impl Stream<Item = Result<Listing, Error>>,
+    begin: impl Fn(PersistenceId) -> Begun,
+) -> impl Stream<Item = Result<T, Error>> {
+    let room = Arc::new(Semaphore::new(REPLAYS_AHEAD));
+    let admitted = journals.and_then(move |Listing { persistence_id, known, .. }| {
+        let is_short = known.highest.0.saturating_sub(known.deleted_to.0) <= SHORT_EVENTS_MAX;
+        Arc::clone(&room)
+            .acquire_many_owned(if is_short { 1 } else { LONG_REPLAY_WEIGHT })
+            .map(|permit| Ok((persistence_id, permit)))
+    });
+    let begun = admitted.map_ok(move |(persistence_id, permit)| begin(persistence_id).map_ok(|begun| (begun, permit)));
+    begun.try_buffered(REPLAYS_AHEAD).map_ok(|(begun, _permit)| begun)
 }
 
 /// A replay that resumes after concurrent deletions.
@@ -327,6 +347,7 @@ mod tests {
     use cairn_client::memory::MemoryCairn;
     use cairn_client::{Deletion, Journal, NewSnapshot};
     use cairn_machine::{Event, Payload};
+    use futures::StreamExt;
     use tokio::runtime::Handle;
 
     use super::*;
@@ -361,6 +382,22 @@ mod tests {
         assert_eq!(writer.finish().expect("writing to memory succeeds"), 19);
         let lines: Vec<_> = pieces.0.iter().map(|piece| piece.iter().filter(|&&byte| byte == b'\n').count()).collect();
         assert_eq!(lines, [10, 8, 1]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn more_short_journals_are_prefetched_than_long_ones() {
+        for (highest, expected) in [(SHORT_EVENTS_MAX, 64), (SHORT_EVENTS_MAX + 1, 8)] {
+            let head = cairn_machine::Head { highest: SequenceNumber(highest), ..Default::default() };
+            let listing = Listing::new(PersistenceId::new("a").expect("a valid id"), &head, ShardId(0));
+            let begun = std::cell::Cell::new(0);
+            let begin = |_| {
+                begun.update(|begun| begun + 1);
+                std::future::pending::<Result<(), Error>>()
+            };
+            let all = prefetched(futures::stream::repeat(listing).map(Ok), begin).count();
+            tokio::time::timeout(std::time::Duration::from_secs(1), all).await.expect_err("no replay ends");
+            assert_eq!(begun.get(), expected);
+        }
     }
 
     /// A writer that runs `change` before accepting its first write.
