@@ -78,16 +78,10 @@ impl SettingsArguments {
     /// # Errors
     /// Lists the problems, one per line.
     pub fn load(&self) -> anyhow::Result<Loaded<Settings>> {
-        let mut loaded = self.load_with(|_| {})?;
-        let Settings { data_dir, storage, memory, .. } = &mut loaded.settings;
-        let has_unset_size =
-            storage.memtable_bytes.is_none() || storage.table_cache_bytes.is_none() || storage.heads_cached_max.is_none();
-        // A node without a data directory needs its memory for the data.
-        memory.available_bytes = memory_limit::available_bytes().filter(|_| data_dir.is_some() && has_unset_size);
-        Ok(loaded)
+        self.load_with(|_| {})
     }
 
-    /// Merges all layers, makes a change, and validates the result.
+    /// Like [`Self::load`], with a change before the validation.
     ///
     /// # Errors
     /// Lists the problems, one per line.
@@ -123,6 +117,11 @@ impl SettingsArguments {
         }
         if problems.is_empty() {
             loaded.settings.apply_advertise_host();
+            let Settings { data_dir, storage, memory, .. } = &mut loaded.settings;
+            let has_unset_size =
+                storage.memtable_bytes.is_none() || storage.table_cache_bytes.is_none() || storage.heads_cached_max.is_none();
+            // A node without a data directory needs its memory for the data.
+            memory.available_bytes = memory_limit::available_bytes().filter(|_| data_dir.is_some() && has_unset_size);
             return Ok(loaded);
         }
         // An ignored variable may be the cause.

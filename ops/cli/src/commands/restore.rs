@@ -121,3 +121,24 @@ async fn restore(arguments: &RestoreArguments, options: &GlobalOptions, target: 
     spinner.finish_and_clear();
     Ok(restored?)
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::process::memory_limit;
+
+    #[derive(Parser)]
+    struct Flags {
+        #[command(flatten)]
+        settings: SettingsArguments,
+    }
+
+    #[tokio::test]
+    async fn restore_has_the_memory_budget_of_a_node() {
+        let flags = Flags::parse_from(["restore", "--data-dir", "restored"]);
+        let target = Target::new(&flags.settings).expect("the settings are valid");
+        assert_eq!(target.settings.memory.available_bytes, memory_limit::available_bytes());
+    }
+}

@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::commands::backup::{Origin, PointView, feed, point_at};
 use crate::exit::ExitError;
 use crate::global_options::GlobalOptions;
-use crate::process::rlimit;
+use crate::process::{memory_limit, rlimit};
 use crate::progress;
 use crate::text::values;
 
@@ -70,7 +70,8 @@ fn scratch_dir(parent: Option<PathBuf>) -> anyhow::Result<tempfile::TempDir> {
 
 async fn restore_into(dir: PathBuf, archive: &Archive, point: &RestorePoint) -> anyhow::Result<()> {
     rlimit::raise_limit();
-    let settings = Settings { data_dir: Some(dir), ..Settings::default() };
+    let mut settings = Settings { data_dir: Some(dir), ..Settings::default() };
+    settings.memory.available_bytes = memory_limit::available_bytes();
     let components = Components::files().context("initialize the components")?;
     let mut restore = Restore::begin(&settings, &components, Source::new(archive.cluster_id(), archive.shards())).await?;
     let fed = feed::feed(archive, point, &mut restore).await;
