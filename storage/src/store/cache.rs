@@ -8,6 +8,7 @@ pub(super) mod journal;
 
 use cairn_machine::{PersistenceId, Slice};
 
+use super::read::changed::SortedRuns;
 use crate::seeded::Seeded;
 use chunk::ChunkCache;
 use journal::JournalCache;
@@ -22,10 +23,12 @@ pub(crate) struct Caches {
     pub(crate) chunks: ChunkCache,
     pub(crate) names: JournalCache<PersistenceId, NAMES_CACHED_MAX>,
     pub(crate) slices: JournalCache<Slice, SLICES_CACHED_MAX>,
+    pub(crate) sorted_runs: SortedRuns,
 }
 
 impl Caches {
     pub(crate) fn new(seed: Seeded, chunk_bytes_max: usize) -> Self {
-        Self { chunks: ChunkCache::new(seed, chunk_bytes_max), names: JournalCache::new(), slices: JournalCache::new() }
+        let (names, slices, sorted_runs) = (JournalCache::new(), JournalCache::new(), SortedRuns::default());
+        Self { chunks: ChunkCache::new(seed, chunk_bytes_max), names, slices, sorted_runs }
     }
 }

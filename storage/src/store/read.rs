@@ -5,6 +5,7 @@
 
 mod backward;
 mod beginnings;
+pub(super) mod changed;
 mod events;
 mod journals;
 mod positions;

@@ -132,14 +132,6 @@ impl State {
         !self.heads.is_full() && self.heads.len() as u64 + 1 == self.shard().next_journal.0
     }
 
-    /// The journals that changed since the last flush, in no order.
-    pub(crate) fn changed_journals(&self) -> impl Iterator<Item = (&PersistenceId, &Head)> {
-        let dirty_from = self.dirty_from();
-        let first_parts =
-            self.memtables().flat_map(|memtable| &memtable.parts).filter(move |part| part.earlier.memtable < dirty_from);
-        first_parts.map(|part| &self.heads[part.slot]).map(|slot| (&slot.persistence_id, &slot.head))
-    }
-
     /// Sets a head, and returns the index of its part in the active memtable. `is_new` is whether this creates the journal.
     pub(crate) fn put_head(&mut self, persistence_id: PersistenceId, guess: Guess, head: Head, is_new: bool) -> u32 {
         let id = self.heads.find(&persistence_id, guess).unwrap_or_else(|| self.heads.insert(persistence_id, head.clone()));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_machine::{Head, JournalSummary, PersistenceId};
 
+use super::changed::first_changed;
 use super::queue::Size;
 use crate::engine::{EngineError, Row, Scan};
 use crate::keys::{self, Family, after_prefix, head};
@@ -60,24 +61,15 @@ impl Inner {
         after: Option<&PersistenceId>,
         limit: usize,
     ) -> Result<JournalsPage, StoreError> {
+        if after.is_some() {
+            self.sort_changed().await;
+        }
         let (memory, keyspace) = {
             let state = self.state();
-            let changed = state.changed_journals();
+            let start = prefixes.first().map_or("", String::as_str);
+            let is_before = |id: &PersistenceId| Some(id) <= after || id.as_str() < start;
             let has_prefix = |id: &str| from_id(&prefixes, id).first().is_some_and(|prefix| id.starts_with(prefix.as_str()));
-            let matching = changed.filter(|(name, _)| after.is_none_or(|after| *name > after) && has_prefix(name.as_str()));
-            let mut first: BTreeMap<&PersistenceId, &Head> = BTreeMap::new();
-            for (name, head) in matching {
-                // Only the first `limit` can be on this page.
-                if first.len() == limit && first.last_key_value().is_some_and(|(last, _)| name > *last) {
-                    continue;
-                }
-                first.insert(name, head);
-                if first.len() > limit {
-                    first.pop_last();
-                }
-            }
-            let memory = first.into_iter().map(|(name, head)| (name.clone(), head.clone()));
-            (memory.collect::<BTreeMap<_, _>>(), Arc::clone(&state.keyspace))
+            (first_changed(&state, is_before, |id| has_prefix(id.as_str()), limit), Arc::clone(&state.keyspace))
         };
         let after = after.cloned();
         let read = move || scan_heads(|scan| keyspace.scan(scan), &prefixes, after.as_ref(), limit);

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::engine::Engine;
 use crate::memory_engine::{MemoryDisk, MemoryEngine};
+use crate::store::read::changed::first_changed;
 use crate::store::tests::harness::id;
 
 fn state(hash_seed: u64) -> State {
@@ -49,7 +50,8 @@ proptest! {
                 }
             }
             state.evict_heads(usize::MAX);
-            let mut dirty = Vec::from_iter(state.changed_journals().map(|(_, head)| (head.journal.0, head.highest.0)));
+            let heads = first_changed(&state, |_| false, |_| true, usize::MAX).into_values();
+            let mut dirty = Vec::from_iter(heads.map(|head| (head.journal.0, head.highest.0)));
             dirty.sort_unstable();
             prop_assert_eq!(dirty, Vec::from_iter(BTreeMap::from_iter(changed.iter().flat_map(BTreeMap::clone))));
         }
