@@ -1,19 +1,22 @@
-//! Read caches for reads by position, scoped to one generation.
+//! Read caches, scoped to one generation.
 //!
 //! Invariant: the caches are dropped with their generation. On a replica that had diverged, the same journal id may have belonged
 //! to another journal.
 
 pub(super) mod chunk;
+mod heads;
 pub(super) mod journal;
 
 use cairn_machine::{PersistenceId, Slice};
 
+use super::read::Watermarks;
 use super::read::changed::SortedRuns;
 use crate::seeded::Seeded;
 use chunk::ChunkCache;
+use heads::RecentHeads;
 use journal::JournalCache;
 
-/// The capacity of the persistence id cache, which takes a few megabytes.
+/// The capacity of the caches of persistence ids and of watermarks, which take a few megabytes each.
 const NAMES_CACHED_MAX: u64 = 64 * 1024;
 /// The capacity of the slice cache, at 6 bytes per journal. Every read filtered by slice looks up the slice of every journal.
 const SLICES_CACHED_MAX: u64 = 1024 * 1024;
@@ -21,14 +24,23 @@ const SLICES_CACHED_MAX: u64 = 1024 * 1024;
 /// The read caches of one generation.
 pub(crate) struct Caches {
     pub(crate) chunks: ChunkCache,
+    pub(crate) heads: RecentHeads,
     pub(crate) names: JournalCache<PersistenceId, NAMES_CACHED_MAX>,
+    /// Of heads that are not in memory, each with the index of the last flushed entry when it was read.
+    pub(crate) watermarks: JournalCache<(u64, Watermarks), NAMES_CACHED_MAX>,
     pub(crate) slices: JournalCache<Slice, SLICES_CACHED_MAX>,
     pub(crate) sorted_runs: SortedRuns,
 }
 
 impl Caches {
     pub(crate) fn new(seed: Seeded, chunk_bytes_max: usize) -> Self {
-        let (names, slices, sorted_runs) = (JournalCache::new(), JournalCache::new(), SortedRuns::default());
-        Self { chunks: ChunkCache::new(seed, chunk_bytes_max), names, slices, sorted_runs }
+        Self {
+            chunks: ChunkCache::new(seed, chunk_bytes_max),
+            heads: RecentHeads::new(seed),
+            names: JournalCache::new(),
+            watermarks: JournalCache::new(),
+            slices: JournalCache::new(),
+            sorted_runs: SortedRuns::default(),
+        }
     }
 }

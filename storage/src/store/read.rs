@@ -25,6 +25,7 @@ pub use snapshots::SnapshotsPage;
 use queue::Size;
 
 use super::apply::read_head;
+use super::state::State;
 use super::{Inner, ShardStore, StoreError, Subscription};
 use crate::read_progress::ReadProgress;
 
@@ -115,17 +116,23 @@ impl Inner {
     }
 
     pub(crate) async fn head(&self, persistence_id: &PersistenceId) -> Result<Option<Head>, StoreError> {
-        let keyspace = {
+        let (keyspace, caches, flushed) = {
             let state = self.state();
-            let head = state.head(persistence_id);
+            let head = known_head(&state, persistence_id);
             if head.is_some() || state.has_all_heads() {
-                return Ok(head.cloned());
+                return Ok(head);
             }
-            Arc::clone(&state.keyspace)
+            (Arc::clone(&state.keyspace), Arc::clone(&state.caches), state.flushed)
         };
-        let persistence_id = persistence_id.clone();
-        self.reads.run(Size::Small, move || read_head(&*keyspace, &persistence_id)).await
+        let owned = persistence_id.clone();
+        let head = self.reads.run(Size::Small, move || read_head(&*keyspace, &owned)).await?;
+        Ok(head.inspect(|head| caches.heads.put(persistence_id, flushed, head)))
     }
+}
+
+/// A journal's head, if it needs no engine read.
+fn known_head(state: &State, persistence_id: &PersistenceId) -> Option<Head> {
+    state.head(persistence_id).cloned().or_else(|| state.caches.heads.get(persistence_id, state.flushed))
 }
 
 /// Approximate size of an event in memory and on the wire, in bytes.

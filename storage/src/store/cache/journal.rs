@@ -1,4 +1,4 @@
-//! Direct-mapped cache of immutable journal attributes, keyed by journal id. Reads by position touch every journal, and an engine
+//! Direct-mapped cache of journal attributes, keyed by journal id. Reads by position touch every journal, and an engine
 //! lookup costs more than reading the event.
 //!
 //! Ids are dense and the slot is the id modulo the slot count, so there are no collisions until there are more journals than

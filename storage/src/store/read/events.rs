@@ -10,7 +10,7 @@ use std::sync::Arc;
 use cairn_machine::{Head, PersistenceId, ReplaySink, SequenceNumber, StoredEvent, StoredWrite};
 
 use super::queue::Size;
-use super::{OVERHEAD_BYTES, after, overflows, weight};
+use super::{OVERHEAD_BYTES, after, known_head, overflows, weight};
 use crate::engine::{Keyspace, Scan};
 use crate::keys::chunk;
 use crate::store::apply::read_head;
@@ -134,7 +134,7 @@ pub(super) struct Memory {
 impl Memory {
     /// Everything but the writes.
     pub(super) fn new(state: &State, persistence_id: &PersistenceId) -> Self {
-        let head = state.head(persistence_id).cloned();
+        let head = known_head(state, persistence_id);
         let previous = head.as_ref().and_then(|head| state.previous(head.journal));
         Self { head, has_all_heads: state.has_all_heads(), writes: Vec::new(), previous, keyspace: Arc::clone(&state.keyspace) }
     }

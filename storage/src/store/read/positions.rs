@@ -241,6 +241,23 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn evicted_head_is_read_once_between_flushes() {
+        let settings = crate::store::StoreSettings { cached_heads_max: 0, ..small(usize::MAX) };
+        let mut harness = Harness::new(Backend::memory(), settings).await;
+        let visible = async |harness: &Harness| positions_all(harness.store(), None, PositionsRead::ALL).await.len();
+        harness.append("a", 3).await;
+        harness.flush().await;
+        assert_eq!(visible(&harness).await, 3);
+        harness.apply(vec![delete("a", 1, false)]).await;
+        assert_eq!(visible(&harness).await, 2);
+        harness.flush().await;
+        assert_eq!(harness.store().inner.state().heads.len(), 0, "the head must come from the engine");
+        assert_eq!(visible(&harness).await, 2);
+        harness.lose_row(crate::keys::Family::Head, 0);
+        assert_eq!(visible(&harness).await, 2);
+    }
+
+    #[tokio::test]
     async fn each_page_lookup_counts_as_disk_progress() {
         let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
         for journal in 0..20 {

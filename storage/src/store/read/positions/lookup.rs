@@ -160,7 +160,7 @@ struct Sources<'a> {
 impl Sources<'_> {
     fn journal(&self, journal: JournalId) -> Result<Journal, StoreError> {
         let persistence_id = self.name(journal)?;
-        Ok(Journal { watermarks: self.watermarks(&persistence_id)?, persistence_id, deleted_below: SequenceNumber(0) })
+        Ok(Journal { watermarks: self.watermarks(journal, &persistence_id)?, persistence_id, deleted_below: SequenceNumber(0) })
     }
 
     fn name(&self, journal: JournalId) -> Result<PersistenceId, StoreError> {
@@ -177,14 +177,22 @@ impl Sources<'_> {
         Ok(persistence_id)
     }
 
-    fn watermarks(&self, persistence_id: &PersistenceId) -> Result<Watermarks, StoreError> {
-        if let Some(head) = self.inner.state().head(persistence_id) {
-            return Ok(head.into());
+    /// A changed head stays in memory until it is flushed. So one that is not there is the same as before, unless a flush has ended.
+    fn watermarks(&self, journal: JournalId, persistence_id: &PersistenceId) -> Result<Watermarks, StoreError> {
+        let flushed = {
+            let state = self.inner.state();
+            if let Some(head) = state.head(persistence_id) {
+                return Ok(head.into());
+            }
+            state.flushed.map_or(0, |entry| entry.index)
+        };
+        if let Some((_, watermarks)) = self.caches.watermarks.lock().get(journal).filter(|(read_at, _)| *read_at == flushed) {
+            return Ok(*watermarks);
         }
-        let head = read_head(self.keyspace, persistence_id)?;
-        head.as_ref()
-            .map(Into::into)
-            .ok_or_else(|| StoreError::corrupt(format!("the head of journal {persistence_id:?} is missing")))
+        let missing = || StoreError::corrupt(format!("the head of journal {persistence_id:?} is missing"));
+        let watermarks = Watermarks::from(&read_head(self.keyspace, persistence_id)?.ok_or_else(missing)?);
+        self.caches.watermarks.lock().put(journal, (flushed, watermarks));
+        Ok(watermarks)
     }
 
     /// Reads a flushed write. Returns `None` if it was deleted.
@@ -202,7 +210,7 @@ impl Sources<'_> {
         // Only a deletion explains a gap up to the next write. The cached head may predate that deletion.
         let deleted_to = deleted_to.max(wanted.first);
         if deleted_to > journal.watermarks.removed_to {
-            journal.watermarks = self.watermarks(&journal.persistence_id)?;
+            journal.watermarks = self.watermarks(wanted.journal, &journal.persistence_id)?;
         }
         if deleted_to > journal.watermarks.removed_to {
             return Err(missing(wanted.journal, deleted_to));
