@@ -41,6 +41,11 @@ packages *step:
 fuzz seconds="600":
     client/api/fuzz/run {{seconds}}
 
+# Time each feature through each client, at two sizes. Needs Java, Maven and the .NET 10 SDK.
+features *arguments:
+    cargo build --profile dist
+    cargo run --profile dist --manifest-path ops/bench/peers/Cargo.toml --bin features -- {{arguments}}
+
 # Run the JVM tests that need PostgreSQL or an optimized binary: JournalPerfSpec, the migration and the comparison with JDBC.
 jvm-manual:
     cargo build --release

@@ -1,5 +1,6 @@
 // Compares Cairn with Akka.Persistence.Sql on PostgreSQL and with the in-memory journal. ops/docs/akka-net.md has the method.
 // Arguments, all optional: actors (1000), rounds (3), and journals separated by commas (cairn,sql,memory).
+// With `features ENDPOINTS JOURNALS`, it runs the steps of Features instead.
 using System.Globalization;
 using Akka.Actor;
 using Akka.Configuration;
@@ -9,6 +10,12 @@ using Cairn.Bench;
 using Cairn.Testing;
 
 CultureInfo.DefaultThreadCurrentCulture = CultureInfo.InvariantCulture;
+if (args is ["features", var endpoints, var count])
+{
+    using var features = ActorSystem.Create("features", CairnPlugins(endpoints));
+    await new Features(features, int.Parse(count, CultureInfo.InvariantCulture)).ServeAsync();
+    return;
+}
 var actors = int.Parse(args.ElementAtOrDefault(0) ?? "1000", CultureInfo.InvariantCulture);
 var rounds = int.Parse(args.ElementAtOrDefault(1) ?? "3", CultureInfo.InvariantCulture);
 var journals = (args.ElementAtOrDefault(2) ?? "cairn,sql,memory").Split(',');
@@ -24,8 +31,7 @@ for (var round = 1; round <= rounds; round++)
         await using var postgres = journal == "sql" ? await Postgres.StartAsync() : null;
         var config = journal switch
         {
-            "cairn" => Plugins("cairn", "", $"cairn.client.endpoints = \"{cairn!.Endpoints}\"").WithFallback(
-                CairnPersistence.DefaultConfiguration),
+            "cairn" => CairnPlugins(cairn!.Endpoints),
             "sql" => Plugins("sql", $"""
                 connection-string = "{postgres!.ConnectionString}"
                 provider-name = "PostgreSQL.15"
@@ -47,6 +53,9 @@ for (var round = 1; round <= rounds; round++)
         Console.WriteLine($"| {round} | {journal} | {many.Rate:N0} | {many.CpuMicros:F1} | {recovery:N0} | {one.Rate:N0} |");
     }
 }
+
+static Config CairnPlugins(string endpoints) =>
+    Plugins("cairn", "", $"cairn.client.endpoints = \"{endpoints}\"").WithFallback(CairnPersistence.DefaultConfiguration);
 
 static Config Plugins(string name, string section, string other = "") => $$"""
     akka.loglevel = WARNING

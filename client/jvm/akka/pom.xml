@@ -107,8 +107,8 @@
               <target>
                 <delete dir="${translated}"/>
                 <copy todir="${translated}" encoding="UTF-8" preservelastmodified="true" includeEmptyDirs="false">
-                  <!-- These tests use Pekko Projection and pekko-persistence-jdbc. -->
-                  <fileset dir="${project.basedir}/../pekko/src" excludes="test/**/projection/**,test/**/jdbc/**"/>
+                  <!-- These tests use Pekko Projection and pekko-persistence-jdbc, or measure Pekko. -->
+                  <fileset dir="${project.basedir}/../pekko/src" excludes="test/**/projection/**,test/**/jdbc/**,test/**/Features.java"/>
                   <filtermapper>
                     <replacestring from="pekko" to="akka"/>
                   </filtermapper>
