@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_bench::free_ports;
 use cairn_client::v1::StatusResponse;
-use cairn_client::{JournalWriter, NewEvent, NodeId, PersistenceId, SequenceNumber, Write};
+use cairn_client::{JournalWriter, NewEvent, NodeId, PersistenceId, SequenceNumber, ShardId, Write};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -292,6 +292,11 @@ impl System for Cluster {
 
     async fn restart_all(&self) -> Result<()> {
         self.flush_and_reclaim().await?;
+        // The leader serves the recoveries, so another one would find nothing in the page cache.
+        let cluster = self.client()?.cluster();
+        self.servers[0]
+            .until_responding(|| async { anyhow::Ok(cluster.transfer_leader(Some(ShardId(0)), Some(NodeId(1))).await?) })
+            .await?;
         // Reconnect, and find the new leaders.
         for ordinal in 0..RECONNECTING_READS {
             self.recover(&cairn_bench::journal_name("unused", ordinal)).await?;
