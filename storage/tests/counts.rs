@@ -18,7 +18,7 @@ use uuid::Uuid;
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 const BATCH_WRITES: u64 = 128;
-/// A sixteenth of the default, with journals in proportion.
+/// A sixteenth of 64 MiB, with journals in proportion.
 const MEMTABLE_BYTES: usize = 4 << 20;
 const JOURNALS_PER_SCALED: u64 = 16;
 
