@@ -227,9 +227,8 @@ async fn open_shard(
     let store_settings = StoreSettings {
         memtable_bytes_max: settings.store_memory().memtable_bytes,
         cached_heads_max: settings.store_memory().heads_max,
-        chunk_cache_bytes_max: defaults
-            .chunk_cache_bytes_max
-            .min(CHUNK_CACHES_BYTES / usize::from(settings.cluster.shard_count())),
+        // The chunks that a reader by position has begun are all from one flush, so this size reads each only once.
+        chunk_cache_bytes_max: settings.store_memory().memtable_bytes,
         mass_deletion_events_min: settings.storage.mass_deletion_events_min / u64::from(settings.cluster.shard_count()),
         // A checkpoint may use half of the reserve. The rest is for concurrent activity.
         install_free_bytes_min: (settings.disk.read_only_below_bytes / 2).max(defaults.install_free_bytes_min),
@@ -258,9 +257,6 @@ async fn open_shard(
     let group_components = GroupComponents { log, store, peers, time_control, seed: seeds.raft };
     Ok(Group::start(group_settings, group_components).await?)
 }
-
-/// Total size of the caches for reads by position, divided among the shards.
-const CHUNK_CACHES_BYTES: usize = 32 * 1024 * 1024;
 /// A shard keeps its log for lagging followers up to this multiple of `raft.log_keep_bytes`, and at least [`BEHIND_BYTES_MIN`].
 const BEHIND_KEEP_FACTOR: u64 = 8;
 const BEHIND_BYTES_MIN: u64 = 64 * 1024 * 1024;

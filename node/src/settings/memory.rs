@@ -1,4 +1,4 @@
-//! Memory budgets, and the division of the state store's budget among memtables, cached heads and the block cache.
+//! Memory budgets, and the division of the state store's budget among memtables and caches.
 
 use cairn_storage::FjallSettings;
 use serde::{Deserialize, Serialize};
@@ -32,7 +32,7 @@ pub struct MemorySettings {
     /// quarter for commands in flight, and half for responses. Requests beyond it are rejected with a retry delay, and readers
     /// wait their turn. At least 64 MiB. Default: 256 MiB.
     pub buffer_bytes_max: usize,
-    /// Total size of the memtables, cached heads and block cache, in bytes. See [`Settings::store_memory`]. At least 16 MiB.
+    /// Total size of the memtables and of the caches of chunks, blocks and heads, in bytes. See [`Settings::store_memory`]. At least 16 MiB.
     /// Default: none, which uses the sizes in `storage`. `cairn node` derives one from the machine's memory.
     pub store_bytes: Option<usize>,
     /// The memory that the process may use, in bytes. It is not read from a file. Without `store_bytes`, the budget becomes an
@@ -52,7 +52,7 @@ impl Default for MemorySettings {
 pub struct StoreMemory {
     /// The total that the other sizes are derived from, if there is one.
     pub budget_bytes: Option<usize>,
-    /// The size of each memtable.
+    /// The size of each memtable, and of each shard's chunk cache.
     pub memtable_bytes: usize,
     /// The size of the block cache.
     pub block_cache_bytes: u64,
@@ -63,8 +63,8 @@ pub struct StoreMemory {
 }
 
 impl Settings {
-    /// The sizes in `storage`. Those that are not set are shares of `memory.store_bytes`: memtables get up to half, the block
-    /// cache an eighth, and heads the rest.
+    /// The sizes in `storage`. Those that are not set are shares of `memory.store_bytes`: memtables get up to half, the chunk
+    /// caches a third as much, the block cache an eighth, and heads the rest.
     #[must_use]
     pub fn store_memory(&self) -> StoreMemory {
         let (storage, shards) = (&self.storage, usize::from(self.cluster.shard_count().max(1)));
@@ -82,7 +82,8 @@ impl Settings {
         });
         let block_cache_bytes =
             storage.table_cache_bytes.or(budget.map(|budget| budget as u64 / 8)).unwrap_or(BLOCK_CACHE_BYTES_DEFAULT);
-        let taken = memtable_bytes.saturating_mul(memtables).saturating_add(block_cache_bytes.try_into().unwrap_or(usize::MAX));
+        let with_chunk_caches = memtable_bytes.saturating_mul(memtables + shards);
+        let taken = with_chunk_caches.saturating_add(block_cache_bytes.try_into().unwrap_or(usize::MAX));
         let head_budget = budget.filter(|_| storage.heads_cached_max.is_none());
         let head_cache_bytes = head_budget.map(|budget| budget.saturating_sub(taken).max(budget / 8) / shards);
         let heads_max =
@@ -121,7 +122,7 @@ mod tests {
             settings.memory.available_bytes = Some(GIB);
             assert_eq!(settings.validate_reserve(), [], "{budget} bytes, {shards} shards");
             let memory = settings.store_memory();
-            let per_shard = 3 * memory.memtable_bytes + memory.head_cache_bytes.unwrap();
+            let per_shard = 4 * memory.memtable_bytes + memory.head_cache_bytes.unwrap();
             let total = per_shard * usize::from(shards) + memory.block_cache_bytes as usize;
             let is_at_minimum = memory.memtable_bytes == MIB;
             assert!(is_at_minimum || (budget - 64..=budget).contains(&total), "{total} of {budget} bytes, {shards} shards");
@@ -150,14 +151,14 @@ mod tests {
             assert_eq!(memory.budget_bytes.is_none(), memory == Settings::default().store_memory());
             memory.budget_bytes.map(|_| sizes(&settings))
         };
-        assert_eq!(automatic(GIB, 1), Some((21, 16, Some(48))));
-        assert_eq!(automatic(u64::MAX, 1), Some((128, 128, Some(512))));
+        assert_eq!(automatic(GIB, 1), Some((21, 16, Some(26))));
+        assert_eq!(automatic(u64::MAX, 1), Some((128, 128, Some(384))));
         assert_eq!(automatic(GIB / 2, 2), None);
-        assert_eq!(automatic(GIB, 2), Some((10, 16, Some(24))));
-        assert_eq!(automatic(4 * GIB, 2), Some((42, 64, Some(96))));
-        assert_eq!(automatic(u64::MAX, 2), Some((64, 128, Some(256))));
+        assert_eq!(automatic(GIB, 2), Some((10, 16, Some(13))));
+        assert_eq!(automatic(4 * GIB, 2), Some((42, 64, Some(53))));
+        assert_eq!(automatic(u64::MAX, 2), Some((64, 128, Some(192))));
         assert_eq!(automatic(4 * GIB, 16), None);
-        assert_eq!(automatic(8 * GIB, 16), Some((8, 128, Some(32))));
+        assert_eq!(automatic(8 * GIB, 16), Some((8, 128, Some(24))));
         assert_eq!(automatic(8 * GIB, 64), None);
     }
 }

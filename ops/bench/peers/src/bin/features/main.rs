@@ -169,18 +169,19 @@ async fn measure(mut cli: Cli, through: &[Through], journals: u64) -> Result<Tim
         timings.time("Recover from snapshots", client.title, journals, client.run(Step::Load)).await?;
     }
     timings.report("Export snapshots", &cli, "snapshot export snapshots.jsonl", "/snapshots", journals).await?;
+    // Before the deletions, because with the large input they start a major compaction, whose CPU time would count here.
+    clients::fill_long(&cairn, journals).await?;
+    timings.lines("Replay one long journal", &cli, "journal read Long", events).await?;
+    timings.each("Replay one long journal", &mut clients, Step::Long, events).await?;
     for (to, client) in (2..).step_by(2).zip(&mut clients) {
         timings.time("Delete events", client.title, journals, client.run(Step::Delete(to))).await?;
         check_journals(&cairn, journals, |journal| journal.known.deleted_to.0 == to).await?;
     }
-    clients::fill_long(&cairn, journals).await?;
-    timings.lines("Replay one long journal", &cli, "journal read Long", events).await?;
-    timings.each("Replay one long journal", &mut clients, Step::Long, events).await?;
     let erase = async {
         let deleted_to = cli.report("journal delete-to Long all --permanent", "/deleted_to").await?;
         cli.lines("cluster purge").await.map(|_| deleted_to)
     };
-    timings.time("Delete it and purge", "CLI", events, erase).await?;
+    timings.time("Delete the long journal and purge", "CLI", events, erase).await?;
     drop(clients);
     stop(cluster).await?;
 
