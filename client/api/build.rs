@@ -25,6 +25,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .extern_path(".cairn.v1.ReplayResponse", "crate::wire::replay_response::ReplayResponse")
         .extern_path(".cairn.v1.StoredEvent", "crate::wire::stored_event::StoredEvent")
         .extern_path(".cairn.v1.PipelineRequest", "crate::wire::pipeline::PipelineRequest")
+        .extern_path(".cairn.v1.ImportRequest", "crate::wire::pipeline::ImportRequest")
         .extern_path(".cairn.v1.WriteResponse", "crate::wire::write_response::WriteResponse")
         .compile_fds(compiler.file_descriptor_set())?;
     Ok(())

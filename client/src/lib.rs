@@ -59,8 +59,8 @@ pub use bytes::Bytes;
 pub use cairn::{Builder, Cairn};
 pub use cairn_api::{Freshness, HighestReply, Listing, SnapshotInfo, v1};
 pub use cairn_machine::{
-    Beginning, Criteria, DeleteReply, Event, Invalid, NodeId, Payload, PersistenceId, Position, Refusal, SaveNumber, SaveReply,
-    SequenceNumber, ShardId, Slice, StoredEvent, Timestamp, TooMany, WriteOutcome, WriteReply, WriterEpoch, WriterId,
+    Beginning, Criteria, DeleteReply, Event, Invalid, NodeId, Origin, Payload, PersistenceId, Position, Refusal, SaveNumber,
+    SaveReply, SequenceNumber, ShardId, Slice, StoredEvent, Timestamp, TooMany, WriteOutcome, WriteReply, WriterEpoch, WriterId,
 };
 pub use cluster::Cluster;
 pub use error::Error;
@@ -75,7 +75,7 @@ pub use snapshot::{NewSnapshot, Snapshot};
 pub use subscribe::{SubscribeRequest, SubscribedEvent, Subscription};
 pub use tls::Tls;
 pub use transport::connector::{Connecting, Connector, Io};
-pub use write::{Appended, NewEvent, ReturnedWrite, Write};
+pub use write::{Appended, ImportedWrite, NewEvent, ReturnedWrite, Write};
 pub use writer::{JournalWriter, Submitted};
 
 /// For Cairn's own crates. These items can change in any release.

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::{Count, Freshness, v1};
-use cairn_machine::{SequenceNumber, StoredEvent};
+use cairn_machine::{SequenceNumber, StoredEvent, Timestamp};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, check_time};
 use crate::journal::Journal;
 use crate::replay::{ReplayEnd, bounds, number};
 use crate::routing::router::Target;
@@ -71,6 +71,18 @@ impl ReadRequest {
     /// [`backward`](Self::backward). Replaces an earlier [`limit`](Self::limit).
     pub fn last(mut self, events: u64) -> Self {
         self.read.count = Count::Last(events);
+        self
+    }
+
+    /// Selects only the events at or after this time. [`limit`](Self::limit) and [`last`](Self::last) count only those.
+    pub fn since(mut self, time: Timestamp) -> Self {
+        self.read.times.since = time;
+        self
+    }
+
+    /// Selects only the events at or before this time.
+    pub fn until(mut self, time: Timestamp) -> Self {
+        self.read.times.until = time;
         self
     }
 
@@ -230,6 +242,7 @@ impl Cursor for ReadCursor {
         let mut events = Vec::with_capacity(message.events.len());
         for event in message.events {
             let mut stored = StoredEvent::try_from(event).map_err(Error::unreadable)?;
+            check_time(&stored, self.rest.times)?;
             if !self.has_started {
                 self.start(state, hidden_to);
             }

@@ -9,12 +9,12 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use cairn_api::event::persistence_id;
 use cairn_api::{Offset, v1};
-use cairn_machine::{Invalid, PersistenceId, Position, StoredEvent};
+use cairn_machine::{Invalid, PersistenceId, Position, StoredEvent, TimeRange, Timestamp};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 
 use crate::client::Client;
-use crate::error::Error;
+use crate::error::{Error, check_time};
 use crate::limits::FOLLOW_IDLE_TIMEOUT;
 use crate::offset::SubscriptionOffset;
 use crate::routing::router::Target;
@@ -72,6 +72,24 @@ impl SubscribeRequest {
     /// Selects only the events of journals whose persistence id starts with `prefix`.
     pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
         self.request.persistence_id_prefix = prefix.into();
+        self
+    }
+
+    /// Selects only the events at or after this time. The events before them are not scanned.
+    pub fn since(mut self, time: Timestamp) -> Self {
+        self.request.since_micros = Some(time.0);
+        self
+    }
+
+    /// Selects only the events at or before this time. An import can add more, so only [`current`](Self::current) ends the stream.
+    pub fn until(mut self, time: Timestamp) -> Self {
+        self.request.until_micros = Some(time.0);
+        self
+    }
+
+    /// Includes logically deleted events, with [`StoredEvent::deleted`] set.
+    pub fn include_deleted(mut self) -> Self {
+        self.request.include_deleted = true;
         self
     }
 
@@ -200,6 +218,9 @@ impl Cursor for SubscriptionCursor {
         }
         let events = message.events.into_iter().map(SubscribedEvent::read).collect::<Result<Vec<_>, _>>();
         let mut events = events.map_err(Error::unreadable)?;
+        let times =
+            TimeRange::between(self.rest.request.since_micros.map(Timestamp), self.rest.request.until_micros.map(Timestamp));
+        events.iter().try_for_each(|event| check_time(&event.stored, times))?;
         if self.is_continued_by(events.first()).map_err(Error::unreadable)? {
             self.held.append(&mut events);
             std::mem::swap(&mut self.held, &mut events);

@@ -12,8 +12,8 @@ use cairn_api::wire::event::{
 use cairn_api::wire::field_numbers::{AFTER, ATOMIC_WRITES, EPOCH, PERSISTENCE_ID, WRITER_ID};
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX};
 use cairn_machine::{
-    BufferedSink, Event, Invalid, Payload, PersistenceId, Position, Refusal, SequenceNumber, Sink, Timestamp, WriteOutcome,
-    WriterEpoch, WriterId, Written, check_event, check_size,
+    BufferedSink, Event, Invalid, Origin, Payload, PersistenceId, Position, Refusal, SequenceNumber, Sink, Timestamp,
+    WriteOutcome, WriterEpoch, WriterId, Written, check_event, check_size,
 };
 use prost::{Message, encoding};
 
@@ -108,6 +108,15 @@ pub struct Write {
     /// The atomic writes, each of which is stored entirely or not at all. Sequence numbers must increase strictly. An empty list
     /// only checks `after`.
     pub atomic_writes: Vec<Vec<Event>>,
+}
+
+/// A write of events from another store. See [`Cairn::import_batch`](crate::Cairn::import_batch).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ImportedWrite {
+    /// The events, with the importer as their writer.
+    pub write: Write,
+    /// The original time and writer of each event, in order. If it is empty, this is an ordinary write.
+    pub origins: Vec<Origin>,
 }
 
 /// The error of [`Cairn::write_owned`](crate::Cairn::write_owned), which returns the write to the caller.

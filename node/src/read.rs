@@ -3,6 +3,7 @@
 pub(crate) mod follow;
 pub(crate) mod inline_read;
 pub(crate) mod journals;
+pub(crate) mod offset_at;
 pub(crate) mod range;
 pub(crate) mod recover;
 pub(crate) mod replay;

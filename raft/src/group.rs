@@ -16,6 +16,7 @@ pub(crate) mod pending_proposals;
 mod read_index;
 mod repair;
 mod start;
+mod version_gate;
 mod watchdog;
 
 use std::sync::Arc;
@@ -54,6 +55,7 @@ use crate::type_config::{RaftLogId, Replies, Types, Vote};
 pub use leadership::transfer::TransferBackoff;
 pub use repair::repair_stores;
 pub use start::GroupComponents;
+pub use version_gate::VersionError;
 
 pub(crate) use core_state::read_core_state;
 #[cfg(test)]
@@ -98,6 +100,7 @@ struct Inner {
     /// Limits the proposals in flight.
     proposal_permits: Arc<Semaphore>,
     pending_proposals: PendingProposals,
+    version_gate: version_gate::VersionGate,
     reads: mpsc::Sender<read_index::Waiter>,
     /// Batched separately, so that ordinary reads do not wait for commits.
     resolving_reads: mpsc::Sender<read_index::Waiter>,

@@ -42,7 +42,7 @@ pub use cluster::registry::{Groups, NodeDescriptor};
 pub use cluster::segment_gc::release_log_pins;
 pub use error::{Fatal, MembersError, ProposeError, ReadError, StartError};
 pub use group::pending_proposals::{PendingProposal, PendingProposals};
-pub use group::{Group, GroupComponents, TransferBackoff, is_initialized, repair_stores};
+pub use group::{Group, GroupComponents, TransferBackoff, VersionError, is_initialized, repair_stores};
 pub use identity::{Identity, NodeInfo};
 pub use log_throttle::LogThrottle;
 pub use runtime::time_control::TimeControl;

@@ -4,9 +4,10 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cairn_node::internals::{CairnDiscovery, CairnStateMachine, EngineFactory, OnRuntime};
+use cairn_machine::{Command, Decision, Timestamp};
+use cairn_node::internals::{ApplyView, CairnDiscovery, CairnStateMachine, EngineFactory, OnRuntime, StateMachine};
 use cairn_node::{Components, Node, Settings};
-use cairn_storage::MemoryDisk;
+use cairn_storage::{MemoryDisk, StoreError};
 use futures::FutureExt;
 use tokio::sync::oneshot;
 
@@ -57,6 +58,8 @@ struct Inner {
     network: SimulatedNetwork,
     blocking: SimulatedBlocking,
     checker: InvariantChecker,
+    /// See [`Plan::outdated`].
+    outdated_until: Option<Duration>,
     /// The injected bug, if any.
     injector: Option<BugInjector>,
     state: Mutex<State>,
@@ -106,6 +109,7 @@ impl Machine {
             network: SimulatedNetwork::with_tap(checker.peer_tap(id)),
             blocking,
             checker,
+            outdated_until: plan.outdated.filter(|(machine, _)| *machine == id).map(|(_, until)| until),
             injector: plan.bug.map(BugInjector::new),
             state: Mutex::new(State { rng: rng.stream("lives"), incarnations: 0, node: None, stop: None, ended: None }),
         };
@@ -247,6 +251,7 @@ impl Machine {
             true => Arc::new(OnDisk { state_store, disk: self.inner.disk.clone() }),
             false => Arc::new(state_store),
         };
+        let is_outdated = self.inner.outdated_until.is_some_and(|until| crate::history::now() < until);
         let components = Components {
             network: Arc::new(self.inner.network.clone()),
             clock: self.inner.clock.clone(),
@@ -258,7 +263,7 @@ impl Machine {
             log_runner: Arc::new(OnRuntime),
             process: Arc::new(NoProcess),
             time_control: Some(self.inner.time_control.clone()),
-            state_machine: Arc::new(CairnStateMachine),
+            state_machine: if is_outdated { Arc::new(Version1) } else { Arc::new(CairnStateMachine) },
             applied: Some(self.inner.checker.observer(self.inner.id)),
             wrap_relay: Arc::new(|relay| relay),
             wrap_backup: Arc::new(|group| Arc::new(group)),
@@ -285,6 +290,20 @@ impl EngineFactory for Backend {
             Self::Memory(state_store) => state_store.open(dir, settings),
             Self::Fjall(files) => files.open(dir, settings),
         }
+    }
+}
+
+/// The state machine of release 0.2.0, which cannot decode newer commands.
+struct Version1;
+
+impl StateMachine for Version1 {
+    fn decide(&self, view: &ApplyView<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
+        assert_eq!(command.version(), 1, "an outdated node got a newer command");
+        CairnStateMachine.decide(view, command, moment)
+    }
+
+    fn version(&self) -> u16 {
+        1
     }
 }
 

@@ -92,6 +92,9 @@ pub struct Plan {
     /// Whether the nodes bootstrap from a peer list and repair themselves. The run then adds faults during bootstrap, wiped disks
     /// and corrupt files, and drops the faults that need an operator.
     pub discovery: bool,
+    /// A machine that has the state machine of release 0.2.0 in every start before a time.
+    #[serde(default)]
+    pub outdated: Option<(u64, Duration)>,
     /// The injected bug. Only the simulation's own tests set it.
     pub bug: Option<Bug>,
 }
@@ -166,6 +169,7 @@ impl Plan {
             load,
             backup: false,
             discovery: false,
+            outdated: None,
             bug: None,
         };
         if plan.probes_one_node() && rng.stream("mute leader").chance(0.2) {

@@ -36,6 +36,7 @@ pub struct Simulation {
     spares: u64,
     shards: u16,
     permits: Option<usize>,
+    outdated: Option<(u64, Duration)>,
     swarm: bool,
     detail: Detail,
     user_clients: UserTest,
@@ -52,6 +53,7 @@ impl Simulation {
             spares: 0,
             shards: 1,
             permits: None,
+            outdated: None,
             swarm: false,
             detail: Detail::Lines,
             user_clients: UserTest { time_max: TIME_MAX, ..UserTest::default() },
@@ -95,6 +97,13 @@ impl Simulation {
     #[must_use]
     pub fn permits(mut self, permits: usize) -> Self {
         self.permits = Some(permits);
+        self
+    }
+
+    /// Gives a node the state machine version of release 0.2.0. Its first restart after the time `until` upgrades it.
+    #[must_use]
+    pub fn outdated_until(mut self, node: u64, until: Duration) -> Self {
+        self.outdated = Some((node, until));
         self
     }
 
@@ -207,7 +216,7 @@ impl Simulation {
 
     fn plan(&self) -> Plan {
         let mut plan = Plan::generate_with(self.seed, self.nodes, Some(self.shards), self.spares);
-        plan.permits = self.permits;
+        (plan.permits, plan.outdated) = (self.permits, self.outdated);
         plan.load.clients = u16::try_from(self.user_clients.closures.len()).expect("the number of closures fits in u16");
         if !self.swarm {
             plan.spares = self.spares;

@@ -132,10 +132,10 @@ impl Checkpoint {
     }
 }
 
-/// Scans up to one frame of rows starting at `from`. Empty at the end.
+/// Scans up to one frame of rows starting at `from`. Empty at the end, which is before the time index.
 ///
 /// Corruption does not fail the store. Otherwise one node's repair could stop its peers, over data that no client has requested.
-fn next_rows(view: &dyn KeyspaceView, from: &[u8]) -> Result<Vec<Row>, StoreError> {
+pub(crate) fn next_rows(view: &dyn KeyspaceView, from: &[u8]) -> Result<Vec<Row>, StoreError> {
     view.scan(Scan::ascending(from, &Family::Beginning.end(), FRAME_ROWS_MAX, FRAME_BYTES_TARGET)).map_err(|error| match error {
         EngineError::Corrupt { location, reason } => StoreError::corrupt(format!("{location}: {reason}")),
         failure => failure.into(),

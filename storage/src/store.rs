@@ -27,6 +27,7 @@ mod scrubber;
 mod settings;
 mod state;
 mod subscribers;
+mod time_index;
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -69,6 +70,7 @@ pub use settings::StoreSettings;
 pub(crate) use flush::sorted_run::chunk_rows;
 pub(crate) use generations::{drop_other_generations, make_current, read_meta};
 pub(crate) use purge::redacted;
+pub(crate) use time_index::TimeIndex;
 
 /// A membership change as the Raft layer encodes it. The store treats it as opaque bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -187,6 +189,7 @@ impl ShardStore {
         let store = Self { inner: Arc::new(Inner::new(engine, shard, blocking, durable, settings, opened)) };
         store.set_low_on_space(store.inner.settings.is_low_on_space);
         flush::start(&store.inner);
+        time_index::start_backfill(&store.inner);
         Ok(store)
     }
 
@@ -261,6 +264,18 @@ impl ShardStore {
     pub fn state_hash(&self) -> (Option<EntryId>, u128) {
         let state = self.inner.state();
         (state.meta.applied, state.shard().chain)
+    }
+
+    /// The newest state machine version of the entries applied so far.
+    #[must_use]
+    pub fn state_machine_version(&self) -> u16 {
+        self.inner.state().shard().version
+    }
+
+    /// The newest state machine version that this store can apply.
+    #[must_use]
+    pub fn supported_version(&self) -> u16 {
+        self.inner.settings.state_machine.version()
     }
 
     /// Whether the applied state would accept the first chunk of a snapshot upload at `moment`. See [`ShardState::accepts_upload`].
@@ -364,7 +379,8 @@ impl Inner {
         let newest = newest_position(&opened.meta.shard);
         let seed = Seeded(settings.hash_seed);
         let position_gc = PositionGc::new(settings.hash_seed, newest);
-        let state = State::new(opened.keyspace, opened.generation, opened.meta, &settings);
+        let mut state = State::new(opened.keyspace, opened.generation, opened.meta, &settings);
+        state.times = opened.times;
         Self {
             shard,
             opened_bytes: opened.disk_bytes.into(),
@@ -454,7 +470,9 @@ impl Inner {
         self.opened_bytes.store(keyspace.disk_bytes(), Ordering::Relaxed);
         let progress = Progress { applied: meta.applied, flushed: meta.applied };
         let newest = newest_position(&meta.shard);
+        let times = TimeIndex::read(&*keyspace, meta.shard.next_position)?;
         let mut new = State::new(keyspace, generation, meta, &self.settings);
+        new.times = times;
         new.heads.bytes_max = self.state().heads.bytes_max;
         let old = std::mem::replace(&mut *self.state_mut(), new);
         self.corruption.reset();

@@ -50,7 +50,7 @@ pub use wire::inline_response::{INLINE_RESPONSE_BYTES_MAX, TooLong};
 /// The generated wire types and services of package `cairn.v1`.
 #[allow(missing_docs, clippy::all, unused_qualifications, rustdoc::all)]
 pub mod v1 {
-    pub use crate::wire::pipeline::{PipelineRequest, PipelinedWrite, pipeline_request};
+    pub use crate::wire::pipeline::{ImportRequest, PipelineRequest, PipelinedWrite, pipeline_request};
     pub use crate::wire::replay_response::{EncodedEvents, ReplayResponse};
     pub use crate::wire::shard_response::{EncodedShardEvents, FollowShardResponse};
     pub use crate::wire::stored_event::StoredEvent;

@@ -17,7 +17,7 @@ use cairn_machine::{Invalid, Position, ShardId};
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 use uuid::Uuid;
 
-use crate::v1::{Failure, Reason, Rewind};
+use crate::v1::{Failure, OffsetAtResponse, Reason, Rewind};
 
 const VERSION: u8 = 1;
 /// The bytes before the positions.
@@ -130,6 +130,12 @@ impl Offset {
         let position = |_| decode_varint(&mut bytes).ok().filter(|number| i64::try_from(*number).is_ok()).map(Position);
         let positions = (0..shards).map(position).collect::<Option<_>>().filter(|_| bytes.is_empty()).ok_or(MALFORMED)?;
         Ok(Self { cluster_id, next_shard: ShardId(next_shard.into()), positions })
+    }
+}
+
+impl From<Offset> for OffsetAtResponse {
+    fn from(offset: Offset) -> Self {
+        Self { offset: offset.to_bytes(), positions: offset.positions.into_iter().map(Position::to_wire).collect() }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The request of `Streams.Read` and its wire conversions.
 
-use cairn_machine::{Invalid, PersistenceId, SequenceNumber};
+use cairn_machine::{Invalid, PersistenceId, SequenceNumber, TimeRange, Timestamp};
 
 use crate::event::persistence_id;
 use crate::journal::Freshness;
@@ -48,6 +48,8 @@ pub struct Read {
     pub include_deleted: bool,
     /// The consistency level.
     pub freshness: Freshness,
+    /// The times of the events.
+    pub times: TimeRange,
 }
 
 impl Read {
@@ -63,6 +65,7 @@ impl Read {
             count: Count::All,
             include_deleted: false,
             freshness: Freshness::Strong,
+            times: TimeRange::ALL,
         }
     }
 }
@@ -83,6 +86,7 @@ impl TryFrom<v1::ReadRequest> for Read {
             },
             include_deleted: wire.include_deleted,
             freshness: wire.freshness.try_into()?,
+            times: TimeRange::between(wire.since_micros.map(Timestamp), wire.until_micros.map(Timestamp)),
         })
     }
 }
@@ -101,6 +105,8 @@ impl From<Read> for v1::ReadRequest {
             },
             include_deleted: read.include_deleted,
             freshness: Some(read.freshness.into()),
+            since_micros: Some(read.times.since.0),
+            until_micros: Some(read.times.until.0),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use bytes::BytesMut;
 use cairn_machine::limits::{PERSISTENCE_ID_BYTES_MAX, TAG_BYTES_MAX};
-use cairn_machine::{Invalid, PersistenceId, Position, SLICES, ShardId, StoredEvent, check_size};
+use cairn_machine::{Invalid, PersistenceId, Position, SLICES, ShardId, StoredEvent, TimeRange, Timestamp, check_size};
 use uuid::Uuid;
 
 use crate::journal::slices;
@@ -29,6 +29,10 @@ pub struct Subscribe {
     pub slices: Option<(u16, u16)>,
     /// Returns only events whose persistence id starts with this.
     pub prefix: String,
+    /// Returns only events with these times.
+    pub times: TimeRange,
+    /// Also returns logically deleted events.
+    pub include_deleted: bool,
 }
 
 impl Subscribe {
@@ -57,6 +61,8 @@ impl TryFrom<v1::SubscribeRequest> for Subscribe {
             tag: (!wire.tag.is_empty()).then_some(wire.tag),
             slices: slices(wire.slice_min.or(wire.slice_max.and(Some(0))), wire.slice_max.or(wire.slice_min.and(Some(last))))?,
             prefix: wire.persistence_id_prefix,
+            times: TimeRange::between(wire.since_micros.map(Timestamp), wire.until_micros.map(Timestamp)),
+            include_deleted: wire.include_deleted,
         })
     }
 }

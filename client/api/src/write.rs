@@ -1,8 +1,10 @@
-//! Wire conversions for journal commands: write, claim and delete-to.
+//! Wire conversions for journal commands: write, import, claim and delete-to.
 
 use bytes::Bytes;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX};
-use cairn_machine::{AtomicWrite, AtomicWrites, Bodies, Claim, DeleteTo, Invalid, SequenceNumber, Write, check_size};
+use cairn_machine::{
+    AtomicWrite, AtomicWrites, Bodies, Claim, DeleteTo, Invalid, Origin, SequenceNumber, Timestamp, Write, check_size,
+};
 
 use crate::event::{persistence_id, writer_id};
 use crate::number::{epoch, sequence_number, signed};
@@ -32,6 +34,29 @@ impl TryFrom<PipelinedWrite> for Write {
     }
 }
 
+impl TryFrom<v1::ImportRequest> for Write {
+    type Error = Invalid;
+
+    fn try_from(wire: v1::ImportRequest) -> Result<Self, Invalid> {
+        WriteDecoder::default().decode_import(wire)
+    }
+}
+
+impl TryFrom<v1::Origin> for Origin {
+    type Error = Invalid;
+
+    fn try_from(wire: v1::Origin) -> Result<Self, Invalid> {
+        Ok(Self { timestamp: wire.timestamp_micros.map(Timestamp), writer: wire.writer_id.map(writer_id).transpose()? })
+    }
+}
+
+impl From<&Origin> for v1::Origin {
+    fn from(origin: &Origin) -> Self {
+        let writer_id = origin.writer.as_ref().map(|writer| writer.as_str().to_owned());
+        Self { timestamp_micros: origin.timestamp.map(|time| time.0), writer_id }
+    }
+}
+
 /// Converts the writes of one message, with shared scratch memory. It keeps that message alive.
 #[derive(Debug, Default)]
 pub struct WriteDecoder {
@@ -55,6 +80,19 @@ impl WriteDecoder {
     /// # Errors
     /// [`Invalid`] describes the violation.
     pub fn decode(&mut self, wire: PipelinedWrite) -> Result<Write, Invalid> {
+        self.decode_with(wire, None)
+    }
+
+    /// Like [`Self::decode`], for a write with origins.
+    ///
+    /// # Errors
+    /// [`Invalid`] describes the violation.
+    pub fn decode_import(&mut self, wire: v1::ImportRequest) -> Result<Write, Invalid> {
+        let origins = wire.origins.into_iter().map(Origin::try_from).collect::<Result<Vec<_>, _>>()?;
+        self.decode_with(wire.write.unwrap_or_default(), Some(&origins))
+    }
+
+    fn decode_with(&mut self, wire: PipelinedWrite, mut origins: Option<&[Origin]>) -> Result<Write, Invalid> {
         check_count(wire.atomic_writes.len())?;
         let persistence_id = persistence_id(wire.persistence_id)?;
         let writer = writer_id(wire.writer_id)?;
@@ -70,7 +108,9 @@ impl WriteDecoder {
             if wire.len() > ATOMIC_WRITE_BYTES_MAX / GROWTH_MAX {
                 check_bytes(atomic_write_len(events))?;
             }
-            let atomic_write = AtomicWrite::new_in(events, &mut self.bodies)?;
+            let of_events =
+                origins.as_mut().map(|rest| rest.split_off(..events.len()).ok_or(Invalid::ORIGIN_COUNT)).transpose()?;
+            let atomic_write = AtomicWrite::with_origins(events, of_events.unwrap_or_default(), &mut self.bodies)?;
             if atomic_write.first() <= last {
                 let found = atomic_write.first().to_wire();
                 return Err(Invalid::SequenceNumber {
@@ -80,6 +120,9 @@ impl WriteDecoder {
             }
             last = atomic_write.last();
             atomic_writes.push(atomic_write);
+        }
+        if origins.is_some_and(|rest| !rest.is_empty()) {
+            return Err(Invalid::ORIGIN_COUNT);
         }
         Ok(Write { persistence_id, writer, epoch, after, atomic_writes })
     }

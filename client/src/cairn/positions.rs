@@ -1,17 +1,31 @@
-//! Checks stored shard positions against the history of the cluster, for readers that follow shards one by one.
+//! Finds the positions for a time, and checks stored ones against the history of the cluster.
 
 use std::sync::Arc;
 
 use cairn_api::{Offset, v1};
-use cairn_machine::{Position, ShardId};
+use cairn_machine::{Position, ShardId, Timestamp};
 use uuid::Uuid;
 
 use super::Cairn;
 use crate::error::Error;
+use crate::offset::SubscriptionOffset;
 use crate::routing::router::{Effect, Target};
-use crate::transport::node_channels::Node;
+use crate::transport::node_channels::{Node, rpc_attempt};
 
 impl Cairn {
+    /// Returns the offset just before the first event at or after `time`. Where imported times are not in order, earlier events can
+    /// follow it: [`since`](crate::SubscribeRequest::since) leaves those out.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Unavailable`] if a shard has no quorum.
+    pub async fn offset_at(&self, time: Timestamp) -> Result<SubscriptionOffset, Error> {
+        let request = v1::OffsetAtRequest { time_micros: time.0 };
+        let attempt = rpc_attempt(request, |node, request| async move { node.reads().offset_at(request).await });
+        let response = self.client.router().call(&Target::Any, Effect::Read, self.client.deadline(), attempt).await?;
+        Ok(SubscriptionOffset::received(&response.offset))
+    }
+
     /// Returns the cluster's id. Store it with a shard's position, because a restored cluster assigns positions again.
     ///
     /// # Errors

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use cairn_api::v1::pipeline_request::{Request, request};
 use cairn_api::v1::pipeline_response::response;
-use cairn_api::v1::{PipelineRequest, PipelinedWrite};
+use cairn_api::v1::{ImportRequest, PipelineRequest, PipelinedWrite};
 use cairn_machine::limits::{PIPELINE_MESSAGE_REQUESTS_MAX, WRITE_BYTES_MAX};
-use cairn_machine::{Refusal, Slice, WriteReply, check_size};
+use cairn_machine::{Origin, Refusal, Slice, WriteReply, check_size};
 use prost::Message;
 
 use super::Cairn;
@@ -20,7 +20,7 @@ use crate::routing::router::{Effect, Target};
 use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
 use crate::transport::pipeline::Body;
-use crate::write::{Write, premature_conflict, reply_to_write};
+use crate::write::{ImportedWrite, Write, premature_conflict, reply_to_write};
 
 impl Cairn {
     /// Sends writes for journals of one shard in one message, and returns a reply for each. If any of them gets no reply, all
@@ -43,19 +43,34 @@ impl Cairn {
     /// [`Error::Invalid`], if the journals belong to different shards, an atomic write exceeds a limit, or the batch has more
     /// than 1,024 writes or more bytes than one write may have.
     pub async fn write_batch(&self, writes: &[Write]) -> Result<Vec<WriteReply>, Error> {
-        let Some(first) = writes.first() else { return Ok(Vec::new()) };
+        self.send_batch(&Vec::from_iter(writes.iter().map(|write| (write, &[][..])))).await
+    }
+
+    /// Like [`Cairn::write_batch`], but gives each event its original time and writer. An origin counts toward the size of its
+    /// write. This needs the `import` grant. After the first such write, no node before version 0.3 can be a member.
+    ///
+    /// # Errors
+    ///
+    /// Also [`Error::Invalid`] for a time in the future, and [`Error::Unsafe`] while a member is too old.
+    pub async fn import_batch(&self, writes: &[ImportedWrite]) -> Result<Vec<WriteReply>, Error> {
+        self.send_batch(&Vec::from_iter(writes.iter().map(|imported| (&imported.write, &imported.origins[..])))).await
+    }
+
+    async fn send_batch(&self, batch: &[(&Write, &[Origin])]) -> Result<Vec<WriteReply>, Error> {
+        let writes = batch.iter().map(|(write, _)| *write);
+        let Some((first, _)) = batch.first() else { return Ok(Vec::new()) };
         check_size("writes of a batch", writes.len(), PIPELINE_MESSAGE_REQUESTS_MAX)?;
         let (router, deadline) = (self.client.router(), self.client.deadline());
         let shards = self.shards().await?;
         let shard_of = |write: &Write| Slice::of(&write.persistence_id).shard(shards);
         let shard = shard_of(first);
-        if let Some(other) = writes.iter().find(|write| shard_of(write) != shard) {
+        if let Some(other) = writes.clone().find(|write| shard_of(write) != shard) {
             let (first, other) = (&first.persistence_id, &other.persistence_id);
             return Err(Error::Invalid {
                 message: format!("{first:?} and {other:?} are in different shards: use a batch for each"),
             });
         }
-        let bodies = writes.iter().map(encode_all).collect::<Result<Vec<_>, _>>()?;
+        let bodies = writes.clone().map(encode_all).collect::<Result<Vec<_>, _>>()?;
         let bytes = bodies.iter().map(|body| body.len()).sum();
         check_size("bytes of a batch", bytes, WRITE_BYTES_MAX)?;
         let _permit = self.client.admission().admit(bytes, deadline).await?;
@@ -63,7 +78,7 @@ impl Cairn {
         let responses = loop {
             let is_partly_applied = AtomicBool::new(false);
             let (bodies, partly) = (&bodies, &is_partly_applied);
-            let attempt = |node: Arc<Node>| async move { send(&node, writes, bodies, partly).await };
+            let attempt = |node: Arc<Node>| async move { send(&node, batch, bodies, partly).await };
             match router.attempt_once(router.attempt_timeout(), &target, deadline, attempt).await {
                 Ok(responses) => break responses,
                 Err(failed) => {
@@ -103,13 +118,20 @@ fn rejected_check(write: &Write, kind: &response::Kind) -> Option<WriteReply> {
 /// write may have been applied.
 async fn send(
     node: &Node,
-    writes: &[Write],
+    batch: &[(&Write, &[Origin])],
     bodies: &[Body],
     is_partly_applied: &AtomicBool,
 ) -> Result<Vec<response::Kind>, Failed> {
     let request = |(request_id, body): (u64, &Body)| {
         let write = PipelinedWrite::decode(Bytes::from_owner(body.clone())).expect("the bytes encode a validated write");
-        Request { request_id, kind: Some(request::Kind::Write(write)) }
+        let kind = match batch[request_id as usize].1 {
+            [] => request::Kind::Write(write),
+            origins => {
+                let origins = origins.iter().map(Into::into).collect();
+                request::Kind::Import(Box::new(ImportRequest { write: Some(write), origins }))
+            }
+        };
+        Request { request_id, kind: Some(kind) }
     };
     let message = PipelineRequest { requests: (0..).zip(bodies).map(request).collect() };
     let mut stream = node.journal().pipeline(futures::stream::iter([message])).await?.into_inner();
@@ -122,12 +144,12 @@ async fn send(
                 return Err(Failed::Lost(format!("received an unexpected response to request {}", response.request_id)));
             };
             let failed = match &kind {
-                response::Kind::Failure(failure) if rejected_check(&writes[index], &kind).is_none() => {
+                response::Kind::Failure(failure) if rejected_check(batch[index].0, &kind).is_none() => {
                     Some(Failed::from(failure.clone()))
                 }
                 _ => None,
             };
-            let is_not_applied = writes[index].atomic_writes.is_empty() || failed.as_ref().is_some_and(Failed::is_not_applied);
+            let is_not_applied = batch[index].0.atomic_writes.is_empty() || failed.as_ref().is_some_and(Failed::is_not_applied);
             is_partly_applied.fetch_or(!is_not_applied, Ordering::Relaxed);
             failure = failure.or(failed);
             *slot = Some(kind);

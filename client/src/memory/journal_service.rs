@@ -52,6 +52,10 @@ impl Journal for JournalService {
         unary_response(self.execute_write(request.into_inner())).await
     }
 
+    async fn import(&self, request: Request<v1::ImportRequest>) -> Result<Response<v1::WriteResponse>, Status> {
+        unary_response(self.execute_write(request.into_inner())).await
+    }
+
     async fn claim(&self, request: Request<v1::ClaimRequest>) -> Result<Response<v1::ClaimResponse>, Status> {
         unary_response(self.execute_claim(request.into_inner())).await
     }
@@ -194,6 +198,7 @@ impl JournalService {
     fn response_to(&self, request: Option<request::Kind>) -> Result<response::Kind, RequestError> {
         Ok(match request {
             Some(request::Kind::Write(request)) => response::Kind::Write(self.execute_write(request)?),
+            Some(request::Kind::Import(request)) => response::Kind::Write(self.execute_write(*request)?),
             Some(request::Kind::Claim(request)) => response::Kind::Claim(self.execute_claim(request)?),
             Some(request::Kind::Highest(request)) => response::Kind::Highest(self.read_highest(request)?),
             Some(request::Kind::DeleteTo(request)) => response::Kind::DeleteTo(self.execute_delete_to(request)?),

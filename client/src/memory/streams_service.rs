@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use cairn_api::v1::streams_server::Streams;
 use cairn_api::v1::{self, Failure, Reason};
-use cairn_api::{Count, FollowShard, Freshness, HighestReply, Read, Subscribe, SubscribeCursor};
-use cairn_machine::{DecodeError, MemoryStore, StoredEvent};
+use cairn_api::{Count, FollowShard, Freshness, HighestReply, Offset, Read, Subscribe, SubscribeCursor};
+use cairn_machine::{DecodeError, MemoryStore, PersistenceId, Position, StoredEvent, TimeRange};
 use tonic::{Request, Response, Status, Streaming};
 use uuid::Uuid;
 
@@ -53,6 +53,17 @@ impl Streams for StreamsService {
         Ok(Response::new(until_broken(&self.cluster, messages)))
     }
 
+    async fn offset_at(&self, request: Request<v1::OffsetAtRequest>) -> Result<Response<v1::OffsetAtResponse>, Status> {
+        self.cluster.check_freshness(Freshness::Strong)?;
+        let before_first = |store: &MemoryStore| {
+            let events = store.events_from_position(Position(1), usize::MAX).map_err(|error| corruption_status(&error))?;
+            let first = events.iter().find(|(_, stored)| !stored.deleted && stored.timestamp.0 >= request.get_ref().time_micros);
+            Ok(first.map_or(newest_position(store), |(_, first)| Position(first.position.0 - 1)))
+        };
+        let positions = self.cluster.lock().shards.iter().map(before_first).collect::<Result<_, Status>>()?;
+        Ok(Response::new(Offset::new(CLUSTER_ID, positions).into()))
+    }
+
     async fn save_snapshot(&self, _: Request<Streaming<v1::SaveSnapshotRequest>>) -> Result<Response<v1::SaveResponse>, Status> {
         Err(Status::unimplemented("an in-memory cluster saves snapshots only through the Snapshots service"))
     }
@@ -63,8 +74,13 @@ fn select(store: &MemoryStore, read: &Read) -> Result<Vec<StoredEvent>, DecodeEr
     let events_max = usize::try_from(read.count.events_max()).unwrap_or(usize::MAX);
     let takes_newest = read.backward || matches!(read.count, Count::Last(_));
     let replay = if read.include_deleted { MemoryStore::replay_with_deleted } else { MemoryStore::replay };
-    let mut events = replay(store, &read.persistence_id, read.min, read.max, if takes_newest { usize::MAX } else { events_max })?;
-    events.drain(..events.len().saturating_sub(events_max));
+    let reads_all = takes_newest || read.times != TimeRange::ALL;
+    let mut events = replay(store, &read.persistence_id, read.min, read.max, if reads_all { usize::MAX } else { events_max })?;
+    events.retain(|stored| read.times.contains(stored.timestamp));
+    if takes_newest {
+        events.drain(..events.len().saturating_sub(events_max));
+    }
+    events.truncate(events_max);
     if read.backward {
         events.reverse();
     }
@@ -131,11 +147,14 @@ impl Subscriber {
     fn next_events(&mut self) -> Result<Option<v1::SubscribeResponse>, Status> {
         let mut idle_shards = 0;
         while idle_shards < self.shards {
-            let Subscribe { current, tag, slices, prefix, .. } = self.subscribe.clone();
+            let Subscribe { current, tag, slices, prefix, times, include_deleted, .. } = self.subscribe.clone();
+            let selects = |name: &PersistenceId, stored: &StoredEvent| {
+                (include_deleted || !stored.deleted) && times.contains(stored.timestamp) && name.as_str().starts_with(&prefix)
+            };
             let (shard, after) = (self.cursor.shard(), self.cursor.position());
             let mut follow = FollowShard { shard, after, tag, slices, current, beginnings: false };
             let state_to = current.then(|| self.cursor.opened_at());
-            let page = self.cluster.with_shard(shard, |store| shard_page(store, &mut follow, &prefix, state_to))?;
+            let page = self.cluster.with_shard(shard, |store| shard_page(store, &mut follow, selects, state_to))?;
             let page = page.map_err(|error| corruption_status(&error))?;
             idle_shards = if page.is_none() { idle_shards + 1 } else { 0 };
             let (events, continues_at) = page.unwrap_or_default();

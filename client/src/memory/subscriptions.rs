@@ -31,7 +31,7 @@ pub(super) fn shard_events(
     follow: &mut FollowShard,
     state_to: Option<Position>,
 ) -> Result<Option<v1::FollowShardResponse>, DecodeError> {
-    let Some((events, continues_at)) = shard_page(store, follow, "", state_to)? else { return Ok(None) };
+    let Some((events, continues_at)) = shard_page(store, follow, |_, stored| !stored.deleted, state_to)? else { return Ok(None) };
     let mut page = v1::EncodedShardEvents::default();
     page.extend(events.iter().map(|(name, stored)| (name, stored)));
     Ok(Some(v1::FollowShardResponse { write_goes_on_at: continues_at.map(Position::to_wire), ..page.into() }))
@@ -40,11 +40,11 @@ pub(super) fn shard_events(
 /// Events of a shard, and the position at which the last one's atomic write continues.
 type ShardPage = (Vec<(PersistenceId, StoredEvent)>, Option<Position>);
 
-/// Like [`shard_events`], before encoding, for the persistence ids that start with `prefix`.
+/// Like [`shard_events`], before encoding, for the events that `selects` accepts.
 pub(super) fn shard_page(
     store: &MemoryStore,
     follow: &mut FollowShard,
-    prefix: &str,
+    selects: impl Fn(&PersistenceId, &StoredEvent) -> bool,
     state_to: Option<Position>,
 ) -> Result<Option<ShardPage>, DecodeError> {
     let mut events = store.events_from_position(Position(follow.after.0 + 1), MESSAGE_EVENTS_MAX)?;
@@ -58,8 +58,9 @@ pub(super) fn shard_page(
     let has_tag = |stored: &StoredEvent| follow.tag.as_ref().is_none_or(|tag| stored.event.tags.contains(tag));
     let is_in_slices =
         |name: &PersistenceId| follow.slices.is_none_or(|(min, max)| (min..=max).contains(&Slice::of(name).number()));
-    events.retain(|(name, stored)| !stored.deleted && has_tag(stored) && is_in_slices(name) && name.as_str().starts_with(prefix));
-    let continues_at = events.last().and_then(|(name, last)| write_continues_at(store, name, last, has_tag));
+    events.retain(|(name, stored)| selects(name, stored) && has_tag(stored) && is_in_slices(name));
+    let continues_at =
+        events.last().and_then(|(name, last)| write_continues_at(store, name, last, |next| selects(name, next) && has_tag(next)));
     follow.after = continues_at.map_or(reached, |next| Position(next.0 - 1));
     Ok(Some((events, continues_at)))
 }

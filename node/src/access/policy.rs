@@ -35,11 +35,14 @@ pub(crate) enum Access {
     Read,
     Write,
     Delete,
+    /// Writing events with their original times and writers.
+    Import,
 }
 
 impl Access {
     pub(crate) fn of_command(command: &Command) -> Self {
         match command {
+            Command::Write(write) if write.has_origins() => Self::Import,
             Command::Write(_) | Command::Claim(_) => Self::Write,
             Command::SnapshotChunk(_) | Command::AbortUpload(_) | Command::SaveSnapshot(_) => Self::Write,
             Command::DeleteTo(_) | Command::DeleteSnapshot(_) | Command::DeleteSnapshots(_) => Self::Delete,
@@ -58,6 +61,7 @@ impl fmt::Display for Access {
             Self::Read => "read",
             Self::Write => "write",
             Self::Delete => "delete",
+            Self::Import => "import",
         })
     }
 }
@@ -88,6 +92,7 @@ pub(super) struct Principal {
     read: Prefixes,
     write: Prefixes,
     delete: Prefixes,
+    import: Prefixes,
     roles: Vec<Role>,
     /// Each principal has its own, so that one's denials do not hide another's.
     pub denial_log: LogThrottle,
@@ -96,10 +101,12 @@ pub(super) struct Principal {
 impl Principal {
     fn new(name: &str, entries: &[&Entry]) -> Self {
         let all = |list: fn(&Entry) -> &Vec<String>| entries.iter().flat_map(move |entry| list(entry));
+        let writable = || all(|entry| &entry.write).chain(all(|entry| &entry.import));
         Self {
             name: name.to_owned(),
-            read: Prefixes::new(all(|entry| &entry.read).chain(all(|entry| &entry.write))),
-            write: Prefixes::new(all(|entry| &entry.write)),
+            read: Prefixes::new(all(|entry| &entry.read).chain(writable())),
+            write: Prefixes::new(writable()),
+            import: Prefixes::new(all(|entry| &entry.import)),
             delete: Prefixes::new(all(|entry| &entry.delete)),
             roles: entries.iter().flat_map(|entry| entry.roles.iter().copied()).collect(),
             denial_log: LogThrottle::default(),
@@ -111,6 +118,7 @@ impl Principal {
             Access::Read => &self.read,
             Access::Write => &self.write,
             Access::Delete => &self.delete,
+            Access::Import => &self.import,
         }
     }
 
@@ -154,6 +162,7 @@ struct Entry {
     read: Vec<String>,
     write: Vec<String>,
     delete: Vec<String>,
+    import: Vec<String>,
     roles: Vec<Role>,
 }
 
@@ -216,7 +225,8 @@ impl Policy {
 
 impl Entry {
     fn check_prefixes(&self) -> Result<(), String> {
-        for (key, prefixes) in [("read", &self.read), ("write", &self.write), ("delete", &self.delete)] {
+        for (key, prefixes) in [("read", &self.read), ("write", &self.write), ("delete", &self.delete), ("import", &self.import)]
+        {
             if let Some(index) = prefixes.iter().position(|prefix| prefix.ends_with('*')) {
                 return Err(format!("{key}[{index}]: is a prefix and not a pattern: remove the `*`; \"\" matches every id"));
             }

@@ -1,6 +1,6 @@
 //! What each method requires, as far as its headers can tell. Handlers check persistence ids.
 
-use super::policy::Access::{self, Delete, Read, Write};
+use super::policy::Access::{self, Delete, Import, Read, Write};
 use super::policy::{Principal, Role};
 
 /// What a principal needs to call a method.
@@ -48,6 +48,7 @@ pub(super) fn rule_of(path: &str) -> Option<Rule> {
         }
         ("cairn.v1.Journal", "Pipeline") => Stream(Need::AnyPrefix),
         ("cairn.v1.Journal", "Write" | "Claim") => Unary(Need::Prefix(Write)),
+        ("cairn.v1.Journal", "Import") => Unary(Need::Prefix(Import)),
         ("cairn.v1.Journal", "Highest" | "List") => Unary(Need::Prefix(Read)),
         ("cairn.v1.Journal", "Replay" | "Recover" | "Follow" | "FollowShard") => Stream(Need::Prefix(Read)),
         ("cairn.v1.Journal", "DeleteTo") => Unary(Need::Prefix(Delete)),
@@ -56,6 +57,7 @@ pub(super) fn rule_of(path: &str) -> Option<Rule> {
         ("cairn.v1.Snapshots", "List") => Unary(Need::Prefix(Read)),
         ("cairn.v1.Snapshots", "Delete" | "DeleteMatching") => Unary(Need::Prefix(Delete)),
         ("cairn.v1.Streams", "Read" | "Subscribe") => Stream(Need::Prefix(Read)),
+        ("cairn.v1.Streams", "OffsetAt") => Unary(Need::Prefix(Read)),
         ("cairn.v1.Streams", "SaveSnapshot") => Unary(Need::Prefix(Write)),
         // Clients route by it.
         ("cairn.v1.Cluster", "Status") => Unary(Need::Principal),

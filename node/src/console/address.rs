@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use axum::extract::Query;
 use axum::http::Uri;
 use cairn_api::v1::{Failure, Reason};
+use cairn_machine::{TimeRange, Timestamp};
 
 pub(super) struct Parameters(BTreeMap<String, String>);
 
@@ -36,6 +37,17 @@ impl Parameters {
         let digits = text.trim_start_matches('#').replace(|c: char| c == ',' || c.is_whitespace(), "");
         let invalid = |_| Failure::new(Reason::Invalid, format!("“{text:.40}” is not a sequence number; use one such as 1,234"));
         digits.parse().map(Some).map_err(invalid)
+    }
+
+    /// The times from a date or time on. One without an offset is in UTC, as the pages print it.
+    pub(super) fn since(&self, name: &str) -> Result<TimeRange, Failure> {
+        let text = trim(self.text(name));
+        if text.is_empty() {
+            return Ok(TimeRange::ALL);
+        }
+        let time = text.parse::<jiff::Timestamp>().or_else(|_| jiff::tz::Offset::UTC.to_timestamp(text.parse()?));
+        let invalid = |_| Failure::new(Reason::Invalid, format!("“{text:.40}” is not a time; use one such as 2026-03-31 14:30"));
+        Ok(TimeRange::between(Some(Timestamp(time.map_err(invalid)?.as_microsecond())), None))
     }
 }
 

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use cairn_api::v1::{self, Failure, Reason, load_response, read_request};
 use cairn_api::{Freshness, List, LoadSnapshot, Read, SnapshotInfo};
 use cairn_machine::limits::TAG_BYTES_MAX;
-use cairn_machine::{Criteria, Head, PersistenceId, Position, SequenceNumber, StoredEvent, Timestamp};
+use cairn_machine::{Criteria, Head, PersistenceId, Position, SequenceNumber, StoredEvent, TimeRange, Timestamp};
 use cairn_storage::store::PositionsRead;
-use futures::TryStreamExt;
+use futures::{Stream, TryStreamExt};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -139,7 +139,7 @@ impl Browser {
     /// look-ahead in each.
     pub(crate) async fn tagged<T>(
         &self,
-        tag: &str,
+        (tag, times): (&str, TimeRange),
         visible: &Visible,
         after: Vec<Position>,
         limit: usize,
@@ -150,7 +150,7 @@ impl Browser {
         }
         let _permit = self.core.list_request_permit()?;
         self.core.shards.iter().map(Shard::check_is_replica).reduce(Result::or).transpose()?;
-        let start = |(shard, after): (_, Position)| TagScan { shard, after, ahead: None, is_at_end: false, events_max: 1 };
+        let start = |(shard, after): (_, Position)| TagScan { shard, times, after, ahead: None, is_at_end: false, events_max: 1 };
         let mut scans: Vec<TagScan<'_, T>> = self.core.shards.iter().zip(after).map(start).collect();
         let (mut items, mut bytes, mut empty_reads) = (Vec::new(), 0, 0);
         while empty_reads < EMPTY_READS_MAX {
@@ -186,18 +186,15 @@ impl Journal<'_> {
         if min > max {
             return Ok(Page { items, next: None });
         }
-        let Browser { core, account, deadline, .. } = self.browser;
-        let read = Read::try_from(v1::ReadRequest {
-            persistence_id: self.id.as_str().to_owned(),
+        let request = v1::ReadRequest {
             sequence_number_min: Some(SequenceNumber(min).to_wire()),
             sequence_number_max: Some(SequenceNumber(max).to_wire()),
             backward,
             count: Some(read_request::Count::Limit(limit as i64)),
-            include_deleted: true,
-            freshness: Some(Freshness::Local.into()),
-        })?;
-        let mut messages = range::open(core, read, *deadline).await?.read_with(account.clone());
-        while let Some(message) = messages.try_next().await.map_err(|status| failure(&status))? {
+            ..Default::default()
+        };
+        let mut messages = self.read(request).await?;
+        while let Some(message) = messages.try_next().await? {
             for event in message.events {
                 let event = StoredEvent::try_from(event)?;
                 bytes += event.event.payload.bytes.len();
@@ -210,6 +207,29 @@ impl Journal<'_> {
             }
         }
         Ok(Page { items, next: None })
+    }
+
+    /// The number of the first event at or after a time.
+    pub(crate) async fn first_since(&self, time: Timestamp) -> Result<Option<u64>, Failure> {
+        let request =
+            v1::ReadRequest { since_micros: Some(time.0), count: Some(read_request::Count::Limit(1)), ..Default::default() };
+        let mut messages = self.read(request).await?;
+        while let Some(message) = messages.try_next().await? {
+            if let Some(event) = message.events.into_iter().next() {
+                return Ok(Some(StoredEvent::try_from(event)?.event.sequence_number.0));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn read(
+        &self,
+        request: v1::ReadRequest,
+    ) -> Result<impl Stream<Item = Result<v1::ReadResponse, Failure>> + Unpin, Failure> {
+        let Browser { core, account, deadline, .. } = self.browser;
+        let (persistence_id, freshness) = (self.id.as_str().to_owned(), Some(Freshness::Local.into()));
+        let read = Read::try_from(v1::ReadRequest { persistence_id, include_deleted: true, freshness, ..request })?;
+        Ok(range::open(core, read, *deadline).await?.read_with(account.clone()).map_err(|status| failure(&status)))
     }
 
     /// The snapshots up to a sequence number, newest first and without their contents.
@@ -268,6 +288,7 @@ fn failure(status: &Status) -> Failure {
 /// One shard's part of a page of a tag.
 struct TagScan<'a, T> {
     shard: &'a Shard,
+    times: TimeRange,
     /// Every event up to here was shown, or is not to be shown.
     after: Position,
     ahead: Option<Ahead<T>>,
@@ -299,7 +320,7 @@ impl<T> TagScan<'_, T> {
         browser.core.limits.read_budgets.follows.wait().await;
         let _memory = browser.account.reserve_scan(PAGE_MEMORY_BYTES).await;
         let (from, events_max) = (Position(self.after.0 + 1), self.events_max);
-        let read = PositionsRead { from, events_max, bytes_max: PAGE_BYTES_TARGET, ..PositionsRead::ALL };
+        let read = PositionsRead { from, events_max, bytes_max: PAGE_BYTES_TARGET, times: self.times, ..PositionsRead::ALL };
         let page = self.shard.store().read_matching(Some(tag), visible.common_prefix(), read).await;
         let page = visible.filter(page.map_err(|error| visible.failure(&error))?);
         let Some(found) = page.events.first() else {

@@ -2,7 +2,7 @@
 
 use askama::Template;
 use cairn_api::v1::{Failure, JournalInfo, Reason};
-use cairn_machine::{PersistenceId, Position, StoredEvent};
+use cairn_machine::{PersistenceId, Position, StoredEvent, TimeRange};
 
 use super::address::{incomplete, trim};
 use super::browse::{Cursor, Journal};
@@ -123,6 +123,8 @@ struct EventsPage<'a> {
     newer: Option<u64>,
     /// The event that is marked and open.
     at: Option<u64>,
+    /// The time to go to, if every event is earlier.
+    too_late: Option<String>,
 }
 
 impl EventsPage<'_> {
@@ -140,8 +142,13 @@ impl EventsPage<'_> {
 /// the event `at`, by default in its middle.
 pub(super) async fn events(visit: &Visit) -> Result<String, Failure> {
     let parameters = &visit.parameters;
-    let (from, to, at) = (parameters.number("from")?, parameters.number("to")?, parameters.number("at")?);
+    let (from, to, mut at) = (parameters.number("from")?, parameters.number("to")?, parameters.number("at")?);
     let journal = visit.browser.journal(parameters.id()?).await?;
+    let (times, mut too_late) = (parameters.since("time")?, None);
+    if times != TimeRange::ALL {
+        at = journal.first_since(times.since).await?;
+        too_late = at.is_none().then(|| format::time(times.since.0));
+    }
     let around = at.filter(|_| from.is_none()).map(|at| at.saturating_add(PAGE_ROWS as u64 / 2));
     let (min, mut max) = (from.unwrap_or(0), to.or(around).unwrap_or(u64::MAX));
     let mut backward = from.is_none() || to.is_some();
@@ -159,7 +166,15 @@ pub(super) async fn events(visit: &Visit) -> Result<String, Failure> {
         page.items.reverse();
         (min.checked_sub(1).filter(|older| *older > journal.head.removed_to.0), page.next)
     };
-    Ok(render(&EventsPage { frame: &visit.frame, journal: Heading::of(&journal), events: page.items, older, newer, at }))
+    Ok(render(&EventsPage {
+        frame: &visit.frame,
+        journal: Heading::of(&journal),
+        events: page.items,
+        older,
+        newer,
+        at,
+        too_late,
+    }))
 }
 
 /// The id and number of an event or snapshot, and whether it is shown as hex.
@@ -232,6 +247,7 @@ pub(super) async fn snapshot(visit: &Visit) -> Result<String, Failure> {
 struct TagPage<'a> {
     frame: &'a Frame,
     tag: &'a str,
+    since: &'a str,
     is_first: bool,
     events: Vec<EventView>,
     /// One position per shard, separated by dots.
@@ -241,19 +257,20 @@ struct TagPage<'a> {
 pub(super) async fn tagged(visit: &Visit) -> Result<String, Failure> {
     let Visit { browser, frame, parameters } = visit;
     let (mut tag, is_first) = (parameters.text("tag"), parameters.text("after").is_empty());
+    let (since, times) = (trim(parameters.text("since")), parameters.since("since")?);
     if tag.is_empty() {
-        return Ok(render(&TagPage { frame, tag, is_first, events: Vec::new(), next: None }));
+        return Ok(render(&TagPage { frame, tag, since, is_first, events: Vec::new(), next: None }));
     }
     let after = positions(parameters.text("after"), browser.core.shards.len())?;
     let visible = browser.caller.authorize_prefix("")?;
-    let mut page = browser.tagged(tag, &visible, after.clone(), PAGE_ROWS, EventView::row).await?;
+    let mut page = browser.tagged((tag, times), &visible, after.clone(), PAGE_ROWS, EventView::row).await?;
     // The blanks were pasted with it, because no tag has them.
     if is_first && page.items.is_empty() && page.next.is_none() && ![tag, ""].contains(&trim(tag)) {
         tag = trim(tag);
-        page = browser.tagged(tag, &visible, after, PAGE_ROWS, EventView::row).await?;
+        page = browser.tagged((tag, times), &visible, after, PAGE_ROWS, EventView::row).await?;
     }
     let next = page.next.map(|positions| positions.iter().map(ToString::to_string).collect::<Vec<_>>().join("."));
-    Ok(render(&TagPage { frame, tag, is_first, events: page.items, next }))
+    Ok(render(&TagPage { frame, tag, since, is_first, events: page.items, next }))
 }
 
 fn positions(text: &str, shards: usize) -> Result<Vec<Position>, Failure> {

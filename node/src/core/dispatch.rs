@@ -59,6 +59,13 @@ impl Gate<'_> {
     fn check_command(&self, command: &Command) -> Result<(), Failure> {
         // A committed command must be applied, so limits are enforced here and never later.
         command.check()?;
+        self.shard.admit_version(command)?;
+        if let Command::Write(write) = command
+            && write.has_origins()
+        {
+            let now = self.core.clock.now();
+            write.atomic_writes.iter().try_for_each(|atomic_write| atomic_write.check_times(now))?;
+        }
         let grows = match command {
             Command::Write(write) => !write.atomic_writes.is_empty(),
             Command::SnapshotChunk(_) | Command::SaveSnapshot(_) => true,
@@ -147,9 +154,10 @@ impl Core {
         mut items: VecDeque<Item>,
         mut respond: impl FnMut(Ticket, Outcome) + Send + 'static,
     ) {
-        // The leader could not decode an invalid command, and would close the stream that all clients share.
+        // The leader could not decode an invalid or newer command, and would close the stream that all clients share.
         items.retain(|item| {
-            item.command.check().map_err(|invalid| respond(item.ticket, Outcome::Failure(invalid.into()))).is_ok()
+            let checked = item.command.check().map_err(Failure::from).and_then(|()| shard.admit_version(&item.command));
+            checked.map_err(|failure| respond(item.ticket, Outcome::Failure(failure))).is_ok()
         });
         if items.is_empty() {
             return;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use cairn_api::v1::{Failure, HighestResponse, Reason};
 use cairn_api::{Freshness, HighestReply, ReadHighest};
-use cairn_machine::{Head, PersistenceId, Position, SequenceNumber, ShardId};
-use cairn_raft::Group;
+use cairn_machine::{Command, Head, PersistenceId, Position, SequenceNumber, ShardId};
+use cairn_raft::{Group, VersionError};
 use cairn_storage::ShardStore;
 use tokio::time::Instant;
 
@@ -55,6 +55,16 @@ impl Shard {
     /// The shard's state store on this node.
     pub(crate) fn store(&self) -> &ShardStore {
         self.group.store()
+    }
+
+    /// Checks that every member can apply a command.
+    pub(crate) fn admit_version(&self, command: &Command) -> Result<(), Failure> {
+        let needed @ 2.. = command.version() else { return Ok(()) };
+        self.check_is_replica()?;
+        self.group.admit_version(needed).map_err(|error| match error {
+            VersionError::Outdated { .. } => Failure::new(Reason::Unsafe, error.to_string()),
+            VersionError::Unreported { .. } => Failure::new(Reason::Unavailable, error.to_string()),
+        })
     }
 
     /// The newest position on this node.

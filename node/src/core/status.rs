@@ -34,6 +34,7 @@ pub(crate) fn status(core: &Core) -> v1::StatusResponse {
         cluster_id: core.identity.cluster_id.to_string(),
         node_id: core.identity.node_id.0,
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        state_machine_version: core.shards[0].store().supported_version().into(),
         shards: u32::from(core.settings.cluster.shard_count()),
         nodes,
         shard_states: core.shards.iter().zip(statuses).map(|(shard, status)| shard_state(shard, status)).collect(),
@@ -85,6 +86,7 @@ fn shard_state(shard: &Shard, status: GroupStatus) -> v1::Shard {
                 fork_position: ancestor.fork.to_wire(),
             })
             .collect(),
+        state_machine_version: shard.store().state_machine_version().into(),
         differing: differing.map(|node| node.0).collect(),
         shard: u32::from(shard.id.0),
         leader: status.leader.map_or(0, |leader| leader.node_id.0),

@@ -278,6 +278,7 @@ pub(crate) mod tests {
             disk_nearly_full: false,
             has_moved: false,
             heartbeat: None,
+            state_machine_version: cairn_machine::STATE_MACHINE_VERSION,
         }
     }
 }

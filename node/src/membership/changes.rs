@@ -280,6 +280,7 @@ async fn add_learner_everywhere(
     steps: &mut Steps,
 ) -> Result<(), Failure> {
     check_free_space(core, shards, old, Some(node)).await?;
+    check_version(core, node, steps).await?;
     for shard in shards {
         steps.make(shard, |members| members.get(node.node_id).is_some(), || shard.group.add_learner(node.clone())).await?;
     }
@@ -289,6 +290,12 @@ async fn add_learner_everywhere(
     steps.record(format!("{node} has caught up in every shard"));
     // The replicated data uses space. The node reports the result of its last disk poll.
     check_free_space(core, shards, old, Some(node)).await.map_err(|failure| steps.interrupted(failure))
+}
+
+/// Each leader checks its own shard, which would leave an old node in the shards that have no new command yet.
+async fn check_version(core: &Core, node: &NodeInfo, steps: &mut Steps) -> Result<(), Failure> {
+    let needed = core.shards.iter().map(|shard| shard.store().state_machine_version()).max().unwrap_or(1);
+    steps.wait_for(|| core.shards[0].group.check_version_of(node, needed)).await
 }
 
 /// Waits until a node that just died counts as unreachable, and a new leader has heard from all live nodes. Otherwise a leader

@@ -292,6 +292,7 @@ fn group_settings(settings: &Settings, shard: ShardId, known_peers: &BTreeSet<St
 fn card(opening: &Opening<'_>) -> NodeDescriptor {
     let settings = opening.settings;
     NodeDescriptor {
+        state_machine_version: opening.components.state_machine.version(),
         cluster_id: opening.identity.cluster_id,
         node: NodeInfo {
             node_id: opening.identity.node_id,

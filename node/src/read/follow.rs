@@ -281,7 +281,7 @@ impl Cursor<'_> {
             return Ok((ShardPage { beginnings, ..ShardPage::default() }, page.next, page.is_at_end));
         }
         let (tag, slices) = (self.follow.tag.as_deref(), self.follow.slices);
-        let read = PositionsRead { from, to, events_max: SHARD_PAGE_EVENTS_MAX, bytes_max, include_deleted: false, slices };
+        let read = PositionsRead { from, to, events_max: SHARD_PAGE_EVENTS_MAX, bytes_max, slices, ..PositionsRead::ALL };
         let page = if self.visible.is_restricted() {
             let page = store.read_matching(tag, self.visible.common_prefix(), read).await.map_err(failed)?;
             let PositionsPage { events: found, next, is_at_end, is_cut } = self.visible.filter(page);

@@ -1,14 +1,14 @@
 //! `Streams.Read`: streams a range of one journal, forward or backward, from one state as a [replay](super::replay) does.
 //!
 //! Sequence numbers may have gaps, so the start of the last N events cannot be computed. It is found by reading backward and
-//! counting.
+//! counting. A read by time searches the journal for the positions that the time index does not rule out.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1::{self, Failure};
 use cairn_api::{Count, Read};
-use cairn_machine::{SequenceNumber, StoredEvent};
+use cairn_machine::{Position, SequenceNumber, StoredEvent, TimeRange};
 use cairn_storage::store::{Replay as PageRead, Watermarks};
 use tokio::time::Instant;
 
@@ -86,8 +86,54 @@ impl Reader<'_> {
         Ok(start)
     }
 
-    /// Reads the next page, and removes it from `rest`.
+    /// Reads the next page, and removes it from `rest`. It may be empty if the read has a range of times.
     async fn page(&mut self, rest: &mut Rest) -> Result<Vec<StoredEvent>, End> {
+        let times = self.read.times;
+        if times == TimeRange::ALL {
+            return self.unfiltered_page(rest).await;
+        }
+        let events_max = std::mem::replace(&mut rest.events_max, u64::MAX);
+        let mut events = self.unfiltered_page(rest).await?;
+        let reached = events.last().map(|last| last.position);
+        events.retain(|event| times.contains(event.timestamp));
+        events.truncate(usize::try_from(events_max).unwrap_or(usize::MAX));
+        rest.events_max = if rest.is_empty() { 0 } else { events_max - events.len() as u64 };
+        if let Some(reached) = reached.filter(|_| !rest.is_empty()) {
+            let store = self.core.shard_of(&self.read.persistence_id).store();
+            let next = if rest.backward { store.skip_back_to_times(reached, times) } else { store.skip_to_times(reached, times) };
+            if next != reached {
+                self.skip_to(next, rest).await?;
+            }
+        }
+        Ok(events)
+    }
+
+    /// Removes the events that the read would meet before `position` from `rest`. Positions rise with sequence numbers, so this is
+    /// a binary search.
+    async fn skip_to(&mut self, position: Position, rest: &mut Rest) -> Result<(), End> {
+        let highest = self.state.map_or(rest.max, |state| state.highest);
+        // The first number whose next event is past the boundary is in `low..=high`.
+        let (mut low, mut high) = (rest.min.0, rest.max.min(highest).0 + 1);
+        let is_past = |found: Position| if rest.backward { found > position } else { found >= position };
+        while low < high {
+            let middle = low + (high - low) / 2;
+            let (min, max) = (SequenceNumber(middle), SequenceNumber(high - 1));
+            match self.unfiltered_page(&mut Rest { min, max, backward: false, events_max: 1 }).await?.first() {
+                Some(found) if !is_past(found.position) => low = found.event.sequence_number.0 + 1,
+                _ => high = middle,
+            }
+        }
+        match rest.backward {
+            true => rest.max = SequenceNumber(low - 1),
+            false => rest.min = SequenceNumber(low),
+        }
+        if rest.min > rest.max.min(highest) {
+            rest.events_max = 0;
+        }
+        Ok(())
+    }
+
+    async fn unfiltered_page(&mut self, rest: &mut Rest) -> Result<Vec<StoredEvent>, End> {
         let budget = &self.core.limits.read_budgets.replays;
         budget.wait().await;
         let _memory = self.sink.reserve(PAGE_MEMORY_BYTES).await?;

@@ -166,13 +166,14 @@ impl Subscriber<'_> {
         let bytes_max = self.sink.page_bytes(SHARD_PAGE_BYTES_TARGET);
         // The store does not count what a message adds to each event. That gets the same limit again.
         let added_bytes = size_of::<v1::SubscribedEvent>() + self.cursor.offset().encoded_len();
-        let Subscribe { current, tag, slices, .. } = &self.subscribe;
+        let Subscribe { current, tag, slices, times, include_deleted, .. } = &self.subscribe;
         let read = PositionsRead {
             from: Position(position.0 + 1),
             to: if *current { opened_at } else { PositionsRead::ALL.to },
             events_max: (bytes_max / added_bytes).clamp(1, SHARD_PAGE_EVENTS_MAX),
             bytes_max,
-            include_deleted: false,
+            include_deleted: *include_deleted,
+            times: *times,
             slices: *slices,
         };
         let page = shard.store().read_matching(tag.as_deref(), self.visible.common_prefix(), read).await;

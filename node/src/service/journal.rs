@@ -42,6 +42,10 @@ impl Journal for JournalService {
         command(&self.core, "Journal/Write", request, Command::Write).await
     }
 
+    async fn import(&self, request: Request<v1::ImportRequest>) -> Result<Response<v1::WriteResponse>, Status> {
+        command(&self.core, "Journal/Import", request, Command::Write).await
+    }
+
     async fn claim(&self, request: Request<v1::ClaimRequest>) -> Result<Response<v1::ClaimResponse>, Status> {
         command(&self.core, "Journal/Claim", request, Command::Claim).await
     }

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use cairn_api::v1::streams_server::Streams;
 use cairn_api::{Read, v1};
+use cairn_machine::Timestamp;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Framed, authorized_read, caller, deadline, respond, respond_with_stream, save_snapshot};
 use crate::core::Core;
 use crate::limits::memory::requests_of;
-use crate::read::{range, subscribe};
+use crate::read::{offset_at, range, subscribe};
 use crate::write::forwarding::Routing;
 
 #[derive(Clone)]
@@ -34,6 +35,13 @@ impl Streams for StreamsService {
         let visible = caller(&self.core, &request).authorize_prefix(&request.get_ref().persistence_id_prefix);
         let outcome = async { subscribe::open(&self.core, request.into_inner(), visible?, deadline).await };
         respond_with_stream(&self.core, "Streams/Subscribe", outcome.await)
+    }
+
+    async fn offset_at(&self, request: Request<v1::OffsetAtRequest>) -> Result<Response<v1::OffsetAtResponse>, Status> {
+        let (deadline, time) = (deadline(&self.core, request.metadata()), Timestamp(request.get_ref().time_micros));
+        let visible = caller(&self.core, &request).authorize_prefix("");
+        let outcome = async { offset_at::offset_at(&self.core, time, &visible?, deadline).await };
+        respond(&self.core, "Streams/OffsetAt", outcome.await)
     }
 
     async fn save_snapshot(

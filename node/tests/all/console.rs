@@ -390,3 +390,26 @@ async fn visitors_share_one_survey_and_a_slow_peer_delays_no_journal_page() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn pages_go_to_the_first_event_at_or_after_a_time() {
+    const DAY: i64 = 86_400_000_000;
+    let cluster = start(1, |_| {}).await;
+    for number in 1..=100 {
+        let mut request = crate::import::import_request("a", number, if number == 60 { 0 } else { number * DAY });
+        let mut write = write_request("a", number, b"x");
+        write.atomic_writes[0].events[0].tags = vec!["t".to_owned()];
+        request.write = Some(write.into());
+        cluster.journal(1).import(request).await.unwrap();
+    }
+    for time in ["1970-02-01", "1970-01-31+12:00", "1970-02-01T01:00:00%2B01:00", "1970-02-01+00:00:00.000"] {
+        assert_eq!(
+            get(&cluster, &format!("/journal?id=a&time={time}")).await.body,
+            get(&cluster, "/journal?id=a&at=31").await.body
+        );
+    }
+    get(&cluster, "/journal?id=a&time=1999-01-01").await.assert(200, "There is no event from 1999-01-01 00:00:00.000 on");
+    get(&cluster, "/journal?id=a&time=yesterday").await.assert(400, "is not a time");
+    let pages = walk(&cluster, "/tags?tag=t&since=1970-02-01", "next").await;
+    assert_eq!(Vec::from_iter(pages.iter().flat_map(Page::numbers)), Vec::from_iter((31..=100).filter(|number| *number != 60)));
+}

@@ -15,6 +15,7 @@ mod divergence;
 mod embedding;
 mod forwarding;
 mod grpc_conventions;
+mod import;
 mod inline_reads;
 mod interrupted_changes;
 mod introspection;

@@ -10,7 +10,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::client::credentials;
 use crate::commands::{
-    auth, backup, bench, certs, cluster, config, context, demo, dev, journal, manual, node, restore, snapshot,
+    auth, backup, bench, certs, cluster, config, context, demo, dev, journal, manual, migrate, node, restore, snapshot,
 };
 use crate::exit;
 use crate::global_options::GlobalOptions;
@@ -67,6 +67,9 @@ impl Arguments {
     fn read_without_variables(line: &[OsString], options: &[&str]) -> Result<Self, clap::Error> {
         let without = |commands: clap::Command, option| commands.mut_arg(option, |argument| argument.env(None));
         let mut commands = options.iter().fold(Self::command(), without);
+        // The list of commands must fit one screen.
+        commands.build();
+        commands = commands.mut_subcommand("help", |help| help.hide(true));
         let matches = commands.try_get_matches_from_mut(line).map_err(quoting_safely)?;
         let mut arguments = Self::from_arg_matches(&matches)?;
         arguments.options.normalize_endpoints();
@@ -102,6 +105,7 @@ fn quoting_safely(mut error: clap::Error) -> clap::Error {
         let Some(ContextValue::String(text)) = error.get(kind) else { continue };
         let is_secret = auth::is_token(text)
             || text.contains("PRIVATE KEY")
+            || (text.contains("://") && (text.contains('@') || text.contains("password")))
             || (kind == ContextKind::InvalidValue && is_setting && text.contains("secret"))
             || text.starts_with("cluster.secret");
         let quoted = if is_secret { "(hidden)".to_owned() } else { one_line(&brief(text, QUOTED_BYTES_MAX)) };
@@ -146,6 +150,9 @@ pub enum Command {
     /// Save, load, show, list, delete, import and export snapshots.
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Copy from PostgreSQL, and convert the offsets of projections.
+    #[command(subcommand)]
+    Migrate(migrate::MigrateCommand),
     /// Back up a running cluster; list and verify archives.
     #[command(subcommand)]
     Backup(backup::BackupCommand),
@@ -190,7 +197,7 @@ impl Command {
             Self::Context(context::ContextCommand::Add { .. }) => &[CONTEXT, "deadline"],
             Self::Context(_) => &["endpoints", "deadline"],
             Self::Restore(_) | Self::Backup(backup::BackupCommand::Ls(_) | backup::BackupCommand::Verify(_)) => &["endpoints"],
-            Self::Backup(_) | Self::Cluster(_) | Self::Journal(_) | Self::Snapshot(_) | Self::Bench(_) => &[],
+            Self::Backup(_) | Self::Cluster(_) | Self::Journal(_) | Self::Snapshot(_) | Self::Migrate(_) | Self::Bench(_) => &[],
         };
         let mut unused = unused.to_vec();
         if unused.contains(&"endpoints") {

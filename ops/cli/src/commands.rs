@@ -11,6 +11,7 @@ pub(crate) mod demo;
 pub(crate) mod dev;
 pub(crate) mod journal;
 pub(crate) mod manual;
+pub(crate) mod migrate;
 pub(crate) mod node;
 pub(crate) mod restore;
 pub(crate) mod snapshot;

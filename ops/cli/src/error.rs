@@ -8,7 +8,7 @@ use cairn_node::{Failed, StartError};
 
 use crate::exit::{Exit, ExitError};
 use crate::jsonl::format::LineError;
-use crate::jsonl::import::{ImportError, InputError};
+use crate::jsonl::input::InputError;
 use crate::output::eprint_line;
 
 /// Prints the error and returns its exit code.
@@ -69,14 +69,6 @@ fn exit_of_cause(cause: &(dyn std::error::Error + 'static)) -> Option<Exit> {
     }
     if let Some(error) = cause.downcast_ref::<io::Error>() {
         return (error.kind() == io::ErrorKind::BrokenPipe).then_some(Exit::Success);
-    }
-    if let Some(error) = cause.downcast_ref::<ImportError<Error>>() {
-        return match error {
-            ImportError::Input(_) => Some(Exit::Input),
-            ImportError::Refused { .. } | ImportError::Skipped { .. } => Some(Exit::Rejected),
-            // The source error determines the code.
-            ImportError::Write { .. } => None,
-        };
     }
     let input = cause.is::<InputError>() || cause.is::<LineError>() || cause.is::<cairn_machine::Invalid>();
     input.then_some(Exit::Input)

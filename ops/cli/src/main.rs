@@ -11,8 +11,10 @@ mod context;
 mod error;
 mod exit;
 mod global_options;
+mod import;
 mod jsonl;
 mod local_cluster;
+mod migrate;
 mod output;
 mod payload;
 mod process;
@@ -73,6 +75,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         Command::Cluster(cluster) => commands::cluster::run(cluster, options).await,
         Command::Journal(journal) => commands::journal::run(journal, options).await,
         Command::Snapshot(snapshot) => commands::snapshot::run(snapshot, options).await,
+        Command::Migrate(migrate) => commands::migrate::run(migrate, options).await,
         Command::Backup(backup) => commands::backup::run(backup, options).await,
         Command::Restore(restore) => commands::restore::run(restore, options).await,
         Command::Bench(bench) => process::signals::interruptible(commands::bench::run(bench, options)).await,

@@ -22,6 +22,8 @@ pub struct NodeDescriptor {
     pub node: NodeInfo,
     /// The configured number of shards.
     pub shards: u16,
+    /// The newest state machine version that it applies.
+    pub state_machine_version: u16,
 }
 
 /// The registry of a node's open shards. A shard that is not registered neither votes nor responds.
@@ -126,6 +128,7 @@ impl Groups {
             corrupt_shards: all.iter().filter(|group| group.is_corrupt()).map(Group::shard).collect(),
             disk_nearly_full: self.disk_nearly_full.load(Ordering::Relaxed),
             has_moved: false,
+            state_machine_version: self.descriptor.state_machine_version,
             heartbeat: all.first().map(|group| group.settings().timing.heartbeat),
         }
     }

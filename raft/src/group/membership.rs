@@ -1,7 +1,7 @@
 //! Membership changes of a shard. The leader makes every check, whichever node receives the request.
 //!
 //! Invariants
-//! - A node id is never reused.
+//! - A node id is never reused, and a node that cannot apply the log is not added.
 //! - A change starts only if a quorum of the new voters responds and has nearly the whole log. An unresponsive node never becomes
 //!   a voter or the leader.
 //! - A change starts from a stable membership. openraft would apply it to the target of the previous change, while the old voters
@@ -39,7 +39,7 @@ pub(crate) use forwarded::{put_members_error, take_change};
 type WriteError = RaftError<Types, ClientWriteError<Types>>;
 
 /// Interval at which a change's progress is polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A membership change, a leadership transfer, or a dry run.
 #[derive(Clone, Debug)]
@@ -240,6 +240,7 @@ impl Group {
         if self.is_or_was_member(node.node_id) {
             return Err(refused(format!("node id {} was used before; node ids are never reused", node.node_id)));
         }
+        let _joining = self.admit_node(&node).await?;
         self.change_members(ChangeMembers::AddNodes(BTreeMap::from([(node.node_id.0, node)])), at).await
     }
 

@@ -120,6 +120,7 @@ impl Group {
             heartbeats_received: 0.into(),
             proposal_permits: Arc::new(Semaphore::new(PROPOSALS_IN_FLIGHT_MAX)),
             pending_proposals: PendingProposals::default(),
+            version_gate: Default::default(),
             reads,
             resolving_reads,
             leadership,

@@ -295,7 +295,12 @@ impl Start {
         let durable = Some(shard_log.durable());
         let store =
             ShardStore::open(engine, SHARD, Arc::new(self.store_gate), durable, store_settings).await.expect("the store opens");
-        let descriptor = NodeDescriptor { cluster_id: self.identity.cluster_id, node: self.info.clone(), shards: 1 };
+        let descriptor = NodeDescriptor {
+            cluster_id: self.identity.cluster_id,
+            node: self.info.clone(),
+            shards: 1,
+            state_machine_version: cairn_machine::STATE_MACHINE_VERSION,
+        };
         let groups = Arc::new(Groups::new(descriptor, 0, std::slice::from_ref(&shard_log)));
         let connector = Connector { network: self.network.clone(), from: self.info.peer_address.clone() };
         let peers = Peers::new(self.identity, 1, Arc::new(connector), None);

@@ -99,6 +99,8 @@ pub struct ProbeResponse {
     pub has_moved: bool,
     /// Its heartbeat interval; `None` until a shard is open.
     pub heartbeat: Option<Duration>,
+    /// The newest state machine version that it applies.
+    pub state_machine_version: u16,
 }
 
 impl ProbeResponse {
@@ -164,6 +166,8 @@ pub struct Peers {
     links: Mutex<BTreeMap<String, Arc<PeerLink>>>,
     pub(crate) overrides: Overrides,
     clock: Option<Arc<dyn ClockExchange>>,
+    /// The state machine version of each member that responded to its last [ping](ping::Pinger).
+    versions: Mutex<BTreeMap<Party, u16>>,
 }
 
 impl Peers {
@@ -175,7 +179,28 @@ impl Peers {
         connector: Arc<dyn PeerConnector>,
         clock: Option<Arc<dyn ClockExchange>>,
     ) -> Arc<Self> {
-        Arc::new(Self { identity, shards, connector, links: Mutex::default(), overrides: Overrides::default(), clock })
+        Arc::new(Self {
+            identity,
+            shards,
+            connector,
+            links: Mutex::default(),
+            overrides: Overrides::default(),
+            clock,
+            versions: Mutex::default(),
+        })
+    }
+
+    /// A member's state machine version, unless it failed to respond since. It may be restarting with another release.
+    pub(crate) fn reported_version(&self, member: &NodeInfo) -> Option<u16> {
+        self.versions.lock().expect("lock is not poisoned").get(&Party::from(member)).copied()
+    }
+
+    fn observe_version(&self, member: &NodeInfo, version: Option<u16>) {
+        let mut versions = self.versions.lock().expect("lock is not poisoned");
+        match version {
+            Some(version) => versions.insert(member.into(), version),
+            None => versions.remove(&member.into()),
+        };
     }
 
     /// Takes the clock in the response to a request that was `sent` to `member`.
@@ -213,6 +238,7 @@ impl Peers {
         let request = self.request(proto::HelloRequest {}, to);
         let reply = link.unary(deadline, |mut client| async move { client.hello(request).await }).await?;
         Ok(ProbeResponse {
+            state_machine_version: version_in(&reply),
             cluster_id: take_uuid(&reply.cluster_id)?,
             node: take_node(reply.node)?,
             initialized: reply.initialized,
@@ -426,7 +452,12 @@ pub(crate) fn put_probe_response(response: &ProbeResponse, process_id: u64) -> p
         clock_micros: None,
         confirmed_micros: None,
         process_id,
+        state_machine_version: response.state_machine_version.into(),
     }
+}
+
+fn version_in(reply: &proto::HelloReply) -> u16 {
+    u16::try_from(reply.state_machine_version).unwrap_or(u16::MAX).max(1)
 }
 
 /// Adds the root cause to tonic's bare "transport error".

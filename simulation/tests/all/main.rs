@@ -3,6 +3,7 @@
 
 mod commands;
 mod durable_state;
+mod import;
 mod proving;
 mod readme;
 

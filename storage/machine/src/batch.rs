@@ -6,8 +6,8 @@ use crate::codec::DecodeError;
 use crate::command::Command;
 use crate::ids::Timestamp;
 
-/// The newest state machine version that this build supports. Persisted in every entry.
-pub(crate) const STATE_MACHINE_VERSION: u16 = 1;
+/// The newest state machine version that this build applies. Version 2 added imports with [origins](crate::Origin).
+pub const STATE_MACHINE_VERSION: u16 = 2;
 
 /// The commands of one Raft entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +19,12 @@ pub struct Batch {
 }
 
 impl Batch {
+    /// The oldest state machine version that applies all its commands. Persisted in its entry.
+    #[must_use]
+    pub fn version(&self) -> u16 {
+        self.commands.iter().map(Command::version).fold(1, u16::max)
+    }
+
     /// Encodes the batch. The same bytes go to the log, the other replicas and the state store.
     #[must_use]
     pub fn encode(&self) -> Bytes {

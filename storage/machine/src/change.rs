@@ -71,6 +71,8 @@ pub enum Change {
         /// The save that the upload belongs to.
         save_id: SaveId,
     },
+    /// Records that the log has a batch of a newer state machine version, even if all its commands are rejected.
+    RaiseVersion(u16),
 }
 
 /// A journal's metadata: everything that the state machine knows about it without reading its events.
@@ -213,11 +215,13 @@ pub struct ShardState {
     pub uploads: BTreeMap<SaveId, Upload>,
     /// The state hash: a hash chain over every decision so far. Equal on all replicas at the same applied index.
     pub chain: u128,
+    /// The newest state machine version of any batch so far. Every member must support it.
+    pub version: u16,
 }
 
 impl Default for ShardState {
     fn default() -> Self {
-        Self { next_journal: JournalId(1), next_position: Position(1), uploads: BTreeMap::new(), chain: 0 }
+        Self { next_journal: JournalId(1), next_position: Position(1), uploads: BTreeMap::new(), chain: 0, version: 1 }
     }
 }
 
@@ -235,6 +239,7 @@ impl ShardState {
             Change::DropUpload { save_id } => {
                 self.uploads.remove(save_id);
             }
+            Change::RaiseVersion(version) => self.version = *version,
             Change::Head { .. }
             | Change::PutSnapshot(_)
             | Change::DropSnapshot { .. }

@@ -14,8 +14,8 @@ mod record;
 mod wire;
 
 pub(crate) use batch::{command_len, decode_batch, encode_batch};
-pub(crate) use events::has_tags;
 pub use events::{Bodies, Events, TaggedEvent};
+pub(crate) use events::{has_origins, has_tags};
 pub(crate) use record::{put_payload, put_upload};
 pub use wire::{BufferedSink, Sink, decode_varint};
 pub(crate) use wire::{bytes_field, option, signed, varint};

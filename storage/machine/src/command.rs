@@ -6,8 +6,8 @@ use smallvec::SmallVec;
 use crate::event::{AtomicWrite, Invalid, Payload, check_metadata, check_size};
 use crate::ids::{PersistenceId, SaveId, SaveNumber, SequenceNumber, WriterEpoch, WriterId};
 use crate::limits::{
-    MANIFEST_BYTES_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_CHUNKS_MAX, WRITE_ATOMIC_WRITES_MAX,
-    WRITE_BYTES_MAX,
+    IMPORT_BYTES_MAX, MANIFEST_BYTES_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_CHUNKS_MAX,
+    WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX,
 };
 
 /// A state machine command.
@@ -47,6 +47,15 @@ impl Command {
         }
     }
 
+    /// The oldest state machine version that applies the command.
+    #[must_use]
+    pub fn version(&self) -> u16 {
+        match self {
+            Self::Write(write) if write.has_origins() => 2,
+            _ => 1,
+        }
+    }
+
     /// The command's exact size in an encoded batch.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
@@ -61,7 +70,11 @@ impl Command {
         match self {
             Self::Write(write) => {
                 write.check()?;
-                check_size("bytes of a write", self.encoded_len(), WRITE_BYTES_MAX)
+                check_size(
+                    "bytes of a write",
+                    self.encoded_len(),
+                    if write.has_origins() { IMPORT_BYTES_MAX } else { WRITE_BYTES_MAX },
+                )
             }
             Self::Claim(claim) if claim.writer.is_empty() => Err(Invalid::WriterId { reason: "must not be empty in a claim" }),
             Self::Claim(_) | Self::AbortUpload(_) => Ok(()),
@@ -104,6 +117,12 @@ pub struct Write {
 }
 
 impl Write {
+    /// Whether it imports events with their [origins](crate::Origin).
+    #[must_use]
+    pub fn has_origins(&self) -> bool {
+        self.atomic_writes.iter().any(AtomicWrite::has_origins)
+    }
+
     fn check(&self) -> Result<(), Invalid> {
         check_size("atomic writes in a write", self.atomic_writes.len(), WRITE_ATOMIC_WRITES_MAX)?;
         self.after.map_or(Ok(()), check_range)?;

@@ -79,6 +79,10 @@ pub fn apply_batch<S: Store>(
     mut replies: Option<&mut Vec<Reply>>,
     mut decide: impl FnMut(&S, &Command, &mut Buffers) -> Result<Decision, S::Error>,
 ) -> Result<(), S::Error> {
+    let version = batch.version();
+    if version > store.shard().version {
+        store.change(Change::RaiseVersion(version))?;
+    }
     let mut chain = chain::Chain::after(store.shard().chain, batch.commands.len());
     let mut buffers = Buffers::default();
     for command in &batch.commands {

@@ -6,14 +6,15 @@
 use bytes::Bytes;
 
 use crate::change::StoredWrite;
-use crate::codec::{Bodies, DecodeError, Events, TaggedEvent, has_tags};
+use crate::codec::{Bodies, DecodeError, Events, TaggedEvent, has_origins, has_tags};
 use crate::ids::{Position, SequenceNumber, Timestamp, WriterId};
 use crate::limits::{
     ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, MANIFEST_BYTES_MAX, METADATA_BYTES_MAX, TAG_BYTES_MAX, TAGS_MAX,
 };
+use crate::origin::{Origin, TimeRange};
 
 /// A serialized value. All three fields are returned exactly as they were written.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct Payload {
     /// The id of the application's serializer.
     pub serializer_id: i32,
@@ -39,7 +40,7 @@ impl std::fmt::Debug for Payload {
 }
 
 /// An event as sent by its writer.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Event {
     /// The event's number in its journal, assigned by the writer.
     pub sequence_number: SequenceNumber,
@@ -60,9 +61,9 @@ pub struct StoredEvent {
     pub event: Event,
     /// The event's position in its shard.
     pub position: Position,
-    /// When the event was stored, by the cluster's time.
+    /// When the event was stored, by the cluster's time, or the original time that an import gave it.
     pub timestamp: Timestamp,
-    /// The event's writer.
+    /// The event's writer, or the original writer that an import gave it.
     pub writer: WriterId,
     /// The first sequence number of the atomic write that contains the event.
     pub write_first: SequenceNumber,
@@ -106,6 +107,17 @@ impl AtomicWrite {
     /// # Errors
     /// As for [`Self::new`].
     pub fn new_in(events: &[Event], bodies: &mut Bodies) -> Result<Self, Invalid> {
+        Self::with_origins(events, &[], bodies)
+    }
+
+    /// Like [`Self::new_in`], for an import. `origins` has one for each event, or is empty.
+    ///
+    /// # Errors
+    /// As for [`Self::new`], or if their number is wrong.
+    pub fn with_origins(events: &[Event], origins: &[Origin], bodies: &mut Bodies) -> Result<Self, Invalid> {
+        if !origins.is_empty() && origins.len() != events.len() {
+            return Err(Invalid::ORIGIN_COUNT);
+        }
         let (Some(first), Some(last)) = (events.first(), events.last()) else {
             return Err(Invalid::Empty);
         };
@@ -117,7 +129,7 @@ impl AtomicWrite {
             previous = event.sequence_number;
         }
         let body = bodies
-            .encode(events, ATOMIC_WRITE_BYTES_MAX)
+            .encode(events, origins, ATOMIC_WRITE_BYTES_MAX)
             .map_err(|found| too_large("bytes of an atomic write", found, ATOMIC_WRITE_BYTES_MAX))?;
         Ok(Self {
             first: first.sequence_number,
@@ -155,6 +167,29 @@ impl AtomicWrite {
     #[must_use]
     pub fn has_tags(&self) -> bool {
         has_tags(&self.body)
+    }
+
+    /// Whether its events have origins.
+    #[must_use]
+    pub fn has_origins(&self) -> bool {
+        has_origins(&self.body)
+    }
+
+    /// The origin of each event, or none.
+    ///
+    /// # Errors
+    /// [`DecodeError::Malformed`].
+    pub fn origins(&self) -> Result<Vec<Origin>, DecodeError> {
+        Events::of(self.first, self.count, &self.body).origins()
+    }
+
+    /// Checks the original times against the time `now`.
+    ///
+    /// # Errors
+    /// See [`TimeRange::check_is_past`].
+    pub fn check_times(&self, now: Timestamp) -> Result<(), Invalid> {
+        let times = Events::of(self.first, self.count, &self.body).times(now.max(Timestamp(0)));
+        times.map_err(|_| Invalid::Field { field: "events", reason: "malformed" })?.check_is_past(now)
     }
 
     /// The number of tags of all events together, or 0 if the body is malformed. Does not allocate, and reads only the flags byte
@@ -239,6 +274,20 @@ impl StoredWrite {
         Events::of(self.first, self.count, &self.body).check()
     }
 
+    /// The range of the times that readers get for its events.
+    ///
+    /// # Errors
+    /// [`DecodeError::Malformed`].
+    pub fn times(&self) -> Result<TimeRange, DecodeError> {
+        Events::of(self.first, self.count, &self.body).times(self.timestamp)
+    }
+
+    /// Whether its events have origins. Reads only the body's flags byte.
+    #[must_use]
+    pub fn has_origins(&self) -> bool {
+        has_origins(&self.body)
+    }
+
     /// Whether this is the first write that its journal ever had, counting deleted ones.
     #[must_use]
     pub fn begins_journal(&self) -> bool {
@@ -263,7 +312,8 @@ impl StoredWrite {
     }
 
     /// The atomic write as it was sent.
-    pub(crate) fn atomic_write(&self) -> AtomicWrite {
+    #[must_use]
+    pub fn atomic_write(&self) -> AtomicWrite {
         AtomicWrite { first: self.first, last: self.last, count: self.count, body: self.body.clone() }
     }
 }
@@ -301,11 +351,12 @@ impl StoredEvents {
     /// [`DecodeError::Malformed`]. No events remain after an error.
     pub fn next_into(&mut self, stored: &mut StoredEvent) -> Result<bool, DecodeError> {
         let StoredEvent { event, position, timestamp, writer, write_first, deleted } = stored;
-        if !self.events.next_into(event)? {
+        if self.events.is_at_end() {
             return Ok(false);
         }
         (*position, *timestamp, *write_first) = (self.position, self.timestamp, self.write_first);
         writer.clone_from(&self.writer);
+        self.events.next_into(event, timestamp, writer)?;
         *deleted = event.sequence_number <= self.deleted_to;
         self.position.0 = self.position.0.saturating_add(1);
         Ok(true)
@@ -438,6 +489,11 @@ pub enum Invalid {
         /// Why it is invalid.
         reason: &'static str,
     },
+}
+
+impl Invalid {
+    /// An import has more or fewer origins than events.
+    pub const ORIGIN_COUNT: Self = Self::Field { field: "origins", reason: "there must be one for each event" };
 }
 
 impl std::fmt::Debug for AtomicWrite {

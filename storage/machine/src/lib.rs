@@ -26,12 +26,13 @@ pub mod limits;
 mod memory;
 mod name;
 mod newest;
+mod origin;
 mod prefetch;
 mod reply;
 mod slice;
 mod view;
 
-pub use batch::Batch;
+pub use batch::{Batch, STATE_MACHINE_VERSION};
 pub use change::{Change, Decision, FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
 pub use codec::{Bodies, BufferedSink, DecodeError, Events, Sink, TaggedEvent, decode_varint};
 pub use command::{
@@ -45,6 +46,7 @@ pub use ids::{
 };
 pub use memory::{Beginning, JournalSummary, MemoryStore};
 pub use newest::Newest;
+pub use origin::{Origin, TimeRange};
 pub use prefetch::{prefetch, prefetch_at};
 pub use reply::{
     ClaimReply, DeleteReply, DeleteSnapshotsReply, Refusal, Reply, SaveReply, TooMany, WriteOutcome, WriteReply, Written,

@@ -23,6 +23,9 @@ pub const ATOMIC_WRITE_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const WRITE_ATOMIC_WRITES_MAX: usize = 1_000;
 /// Maximum encoded size of a write command. Fits one atomic write of the maximum size.
 pub const WRITE_BYTES_MAX: usize = ATOMIC_WRITE_BYTES_MAX + 64 * 1024;
+/// Maximum encoded size of a write command with origins. Fits one atomic write of the maximum size and event count, with writer ids
+/// as long as a UUID and more.
+pub const IMPORT_BYTES_MAX: usize = WRITE_BYTES_MAX + ATOMIC_WRITE_EVENTS_MAX * 64;
 /// Maximum number of requests per pipeline message.
 pub const PIPELINE_MESSAGE_REQUESTS_MAX: usize = 1_024;
 /// Maximum size of a message that servers and clients accept. Fits the largest write with its framing, a full pipeline message,
@@ -58,8 +61,7 @@ pub const RECENT_SAVES_MAX: usize = 16;
 /// Maximum number of shards in a cluster. The shard count must be a power of two.
 pub const SHARDS_MAX: u16 = 64;
 
-const _: () = assert!(WRITE_BYTES_MAX < MESSAGE_BYTES_MAX);
-const _: () = assert!(WRITE_BYTES_MAX < BATCH_BYTES_MAX);
-const _: () = assert!(WRITE_BYTES_MAX + BATCH_BYTES_TARGET <= BATCH_BYTES_MAX);
+const _: () = assert!(IMPORT_BYTES_MAX < MESSAGE_BYTES_MAX);
+const _: () = assert!(IMPORT_BYTES_MAX + BATCH_BYTES_TARGET <= BATCH_BYTES_MAX);
 const _: () = assert!(SNAPSHOT_CHUNK_BYTES_MAX + METADATA_BYTES_MAX < BATCH_BYTES_TARGET);
 const _: () = assert!(crate::SLICES.is_multiple_of(SHARDS_MAX));

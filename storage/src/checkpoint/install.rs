@@ -17,7 +17,9 @@ use crate::engine::{EngineError, IoPriority, Keyspace, RunRow};
 use crate::entry::EntryId;
 use crate::keys::chunk;
 use crate::keys::meta::{self, Membership, Meta};
-use crate::store::{Generation, Inner, InstallLock, ShardStore, StoreError, chunk_rows, drop_other_generations, make_current};
+use crate::store::{
+    Generation, Inner, InstallLock, ShardStore, StoreError, TimeIndex, chunk_rows, drop_other_generations, make_current,
+};
 
 /// Lower bound on the size of one ingested run.
 const RUN_BYTES_MIN: u64 = 16 * 1024 * 1024;
@@ -85,6 +87,7 @@ pub struct CompleteCheckpoint {
     next: NextGeneration,
     pub(crate) keyspace: Arc<dyn Keyspace>,
     pub(crate) meta: Meta,
+    pub(crate) times: TimeIndex,
 }
 
 /// A generation under construction, with the install lock. It moves with the job that works on it. Once it is dropped, the flush
@@ -232,6 +235,7 @@ struct Builder {
     run_bytes: usize,
     last_key: Option<Bytes>,
     next_position: Position,
+    times: TimeIndex,
 }
 
 impl Builder {
@@ -250,6 +254,7 @@ impl Builder {
             run_bytes,
             last_key: None,
             next_position: ShardState::default().next_position,
+            times: TimeIndex::default(),
         }
     }
 
@@ -330,6 +335,10 @@ impl Builder {
                 self.end_chunks()?;
             }
         }
+        if self.meta.as_ref().is_none_or(|meta| write.position.0 + u64::from(write.count) > meta.shard.next_position.0) {
+            return Err(refused(format!("a write of journal {} is beyond its last position", write.journal)));
+        }
+        self.times.add(&write)?;
         self.writes.push(write);
         // A chunk is full once the next write does not fit, so at most one chunk and one write are buffered.
         let full_len = chunk::split(&self.writes).next().map_or(0, <[StoredWrite]>::len);
@@ -386,6 +395,8 @@ impl Builder {
         if let Some(journal) = self.gaps.keys().next() {
             return Err(refused(format!("a write of journal {journal} is missing")));
         }
+        self.rows.extend(self.times.rows_up_to(self.next_position));
+        self.times.flushed_end = self.next_position;
         self.ingest()?;
         let meta = self.meta.take().ok_or_else(|| refused("it has no shard metadata"))?;
         if self.next_position != meta.shard.next_position {
@@ -394,7 +405,7 @@ impl Builder {
         // Written last: a keyspace without this row counts as empty.
         let mut row = std::iter::once((meta::key(), Some(meta::encode(&meta))));
         self.keyspace.ingest(&mut row).map_err(|error| self.ingest_error(error))?;
-        Ok(CompleteCheckpoint { next: self.next, keyspace: self.keyspace, meta })
+        Ok(CompleteCheckpoint { next: self.next, keyspace: self.keyspace, meta, times: self.times })
     }
 }
 

@@ -59,6 +59,7 @@ impl Record {
             }
             Family::Removal => Self::Removal(removal::decode_key(key)?, removal::decode(value)?),
             Family::Beginning => Self::Beginning(beginning::decode(key, value)?),
+            Family::Time => return Ok(Vec::new()),
         };
         Ok(vec![record])
     }

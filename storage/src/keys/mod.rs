@@ -12,6 +12,7 @@
 //! | 8 | `snapshot_chunk` | journal, save id, index | bytes | once; deleted with its snapshot |
 //! | 9 | `removal` | journal | sequence number up to which GC is pending | replaced, deleted |
 //! | 10 | `beginning` | position of a journal's first event | persistence id | once |
+//! | 11 | `time` | row number | ranges of event times | the last one is replaced by each flush |
 //!
 //! Invariants
 //! - Integers are big-endian, so keys sort numerically.
@@ -30,6 +31,7 @@ mod row_buffer;
 pub mod snapshot;
 pub(crate) mod snapshot_chunk;
 pub(crate) mod tag;
+pub(crate) mod time;
 pub(crate) mod varint;
 
 use bytes::{Buf, Bytes};
@@ -61,11 +63,13 @@ pub enum Family {
     Removal = 9,
     /// `beginning`
     Beginning = 10,
+    /// `time`
+    Time = 11,
 }
 
 impl Family {
     /// Every family, in key order.
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::Meta,
         Self::Head,
         Self::Name,
@@ -76,6 +80,7 @@ impl Family {
         Self::SnapshotChunk,
         Self::Removal,
         Self::Beginning,
+        Self::Time,
     ];
 
     /// The family of a key, or `None` if its first byte is unknown.
@@ -176,13 +181,13 @@ mod tests {
     #[test]
     fn family_ordinals_are_stable() {
         let ordinals: Vec<u8> = Family::ALL.iter().map(|family| *family as u8).collect();
-        assert_eq!(ordinals, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
+        assert_eq!(ordinals, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11]);
         for family in Family::ALL {
             assert_eq!(Family::of(&family.start()), Some(family));
         }
         assert_eq!(Family::of(&[]), None);
         assert_eq!(Family::of(&[0]), None);
-        assert_eq!(Family::of(&[11]), None);
+        assert_eq!(Family::of(&[12]), None);
     }
 
     #[test]

@@ -513,8 +513,8 @@ impl Store for ApplyView<'_> {
             Change::DropSnapshot { journal, sequence_number } => active.drop_snapshot(journal, sequence_number),
             Change::PutChunk { journal, save_id, index, bytes } => active.put_chunk(journal, save_id, index, bytes),
             Change::DropChunks { journal, save_id, chunks } => active.drop_chunks(journal, save_id, chunks),
-            // Uploads are part of the shard state, which is written as a whole.
-            Change::PutUpload { .. } | Change::DropUpload { .. } => {}
+            // These are part of the shard state, which is written as a whole.
+            Change::PutUpload { .. } | Change::DropUpload { .. } | Change::RaiseVersion(_) => {}
         }
         Ok(())
     }

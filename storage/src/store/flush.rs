@@ -16,6 +16,7 @@ use super::gc::scheduler::compact_if_due;
 use super::state::Frozen;
 use super::{Generation, Inner, ShardStore, drop_other_generations};
 use crate::blocking::BlockingExt;
+use crate::engine::{Keyspace, RunRow};
 use crate::entry::EntryId;
 use sorted_run::Run;
 
@@ -250,11 +251,16 @@ impl Inner {
             return true;
         }
         let (frozen, keyspace) = (self.save_heads().await, self.keyspace());
+        let time_rows = self.state().times.rows_up_to(frozen.meta.shard.next_position);
+        let has_time_rows = !time_rows.is_empty();
         let permit = self.node_flush_permit().await;
-        let outcome = self.blocking.run_in_background(move || write(&frozen, &*keyspace)).await;
+        let outcome = self.blocking.run_in_background(move || write(&frozen, time_rows, &*keyspace)).await;
         drop(permit);
         match outcome {
             Ok(written) => {
+                if has_time_rows {
+                    self.state_mut().times.flushed_end = written.next_position;
+                }
                 {
                     let mut queue = self.reclaim();
                     queue.add(written.removals);
@@ -370,11 +376,11 @@ struct Written {
     next_position: Position,
 }
 
-fn write(frozen: &Frozen, keyspace: &dyn crate::engine::Keyspace) -> Result<Written, StoreError> {
+fn write(frozen: &Frozen, time_rows: Vec<RunRow>, keyspace: &dyn Keyspace) -> Result<Written, StoreError> {
     let run = Run::new(frozen, keyspace)?;
     let rows_removed = run.rows_removed(keyspace);
     let (mut rows, mut bytes) = (0, 0);
-    keyspace.ingest(&mut run.rows().inspect(|(key, value)| {
+    keyspace.ingest(&mut run.rows().chain(time_rows).inspect(|(key, value)| {
         rows += 1;
         bytes += (key.len() + value.as_ref().map_or(0, |value| value.len())) as u64;
     }))?;

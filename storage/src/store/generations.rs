@@ -12,8 +12,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use cairn_machine::{JournalId, SequenceNumber, ShardId};
 
-use super::Corruption;
 use super::error::StoreError;
+use super::{Corruption, TimeIndex};
 use crate::engine::{Engine, Keyspace, KeyspaceView, Scan};
 use crate::keys::meta::Meta;
 use crate::keys::{self, Family, meta, removal};
@@ -54,6 +54,7 @@ pub(crate) struct Opened {
     pub(crate) keyspace: Arc<dyn Keyspace>,
     pub(crate) generation: u64,
     pub(crate) meta: Meta,
+    pub(crate) times: TimeIndex,
     pub(crate) removals: BTreeMap<JournalId, SequenceNumber>,
     /// Deleted rows whose space is not reclaimed yet.
     pub(crate) rows_removed: u64,
@@ -64,8 +65,8 @@ pub(crate) struct Opened {
 
 impl Opened {
     /// A generation without work for GC.
-    pub(crate) fn new(keyspace: Arc<dyn Keyspace>, generation: u64, meta: Meta) -> Self {
-        Self { keyspace, generation, meta, removals: BTreeMap::new(), rows_removed: 0, disk_bytes: 0, corruption: None }
+    pub(crate) fn new(keyspace: Arc<dyn Keyspace>, generation: u64, meta: Meta, times: TimeIndex) -> Self {
+        Self { keyspace, generation, meta, times, removals: BTreeMap::new(), rows_removed: 0, disk_bytes: 0, corruption: None }
     }
 }
 
@@ -95,6 +96,7 @@ pub(crate) fn open_current(engine: &dyn Engine, shard: ShardId) -> Result<Opened
     let corruption = [Corruption::File, Corruption::Row].into_iter().find(|kind| mark == Some(mark_value(generation, *kind)));
     Ok(Opened {
         disk_bytes: keyspace.disk_bytes(),
+        times: TimeIndex::read(&*keyspace, meta.shard.next_position)?,
         keyspace,
         generation: generation.number,
         meta,

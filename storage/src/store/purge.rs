@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_machine::{AtomicWrite, Event, JournalId, PersistenceId, SaveId, SequenceNumber, StoredWrite, Upload};
+use cairn_machine::{AtomicWrite, Bodies, Event, JournalId, PersistenceId, SaveId, SequenceNumber, StoredWrite, Upload};
 use tokio::time::{Instant, sleep};
 
 use super::flush::stall_for_compaction;
@@ -172,11 +172,14 @@ fn read_name(keyspace: &dyn Keyspace, journal: JournalId) -> Result<PersistenceI
 /// write's first sequence number and position, which readers see and position records refer to.
 pub(crate) fn redacted(write: &StoredWrite, to: SequenceNumber) -> Result<StoredWrite, StoreError> {
     let mut events = AtomicWrite::decode_events(write.first, write.count, &write.body)?;
-    for event in events.iter_mut().take_while(|event| event.sequence_number <= to) {
+    let mut origins = write.atomic_write().origins()?;
+    for (index, event) in events.iter_mut().take_while(|event| event.sequence_number <= to).enumerate() {
         *event = Event { sequence_number: event.sequence_number, ..Event::default() };
+        origins.get_mut(index).map(std::mem::take);
     }
     let invalid = |error| StoreError::corrupt(format!("write {} of journal {}: {error}", write.first, write.journal));
-    Ok(StoredWrite { body: AtomicWrite::new(&events).map_err(invalid)?.body().clone(), ..write.clone() })
+    let blanked = AtomicWrite::with_origins(&events, &origins, &mut Bodies::default()).map_err(invalid)?;
+    Ok(StoredWrite { body: blanked.body().clone(), ..write.clone() })
 }
 
 /// Tracks event reads by epoch, as in RCU. A reader with an old watermark notices a missing write, but not a blanked event.

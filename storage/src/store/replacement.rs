@@ -40,7 +40,12 @@ impl ShardStore {
     /// [`CheckpointError::Refused`] if one of its files fails its checksum.
     pub async fn begin_replacement(&self, complete: CompleteCheckpoint) -> Result<Replacement, CheckpointError> {
         let Inner { engine, shard, blocking, settings, .. } = &*self.inner;
-        let opened = Opened::new(Arc::clone(&complete.keyspace), complete.generation().number, complete.meta.clone());
+        let opened = Opened::new(
+            Arc::clone(&complete.keyspace),
+            complete.generation().number,
+            complete.meta.clone(),
+            complete.times.clone(),
+        );
         let settings = StoreSettings { applied: None, ..settings.clone() };
         let inner = Inner::new(Arc::clone(engine), *shard, Arc::clone(blocking), None, settings, opened);
         let copy = Self { inner: Arc::new(inner) };

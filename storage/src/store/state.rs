@@ -19,8 +19,8 @@ use cairn_machine::{
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::StoreSettings;
 use super::cache::Caches;
+use super::{StoreSettings, TimeIndex};
 use crate::engine::Keyspace;
 use crate::entry::EntryId;
 use crate::heads::{Guess, HeadTable, PartId};
@@ -55,6 +55,7 @@ pub(crate) struct State {
     /// A recycled memtable, and when to free it. It takes the place of a frozen one in the memory budget.
     spare: Option<(Memtable, Instant)>,
     pub(crate) heads: HeadTable,
+    pub(crate) times: TimeIndex,
     pub(crate) meta: Meta,
     pub(crate) flushed: Option<EntryId>,
     /// The times of the active memtable's first deletion and of the last entry applied since.
@@ -77,6 +78,7 @@ impl State {
             frozen,
             spare: None,
             heads,
+            times: TimeIndex::default(),
             meta,
             flushed,
             removals: None,
@@ -156,6 +158,7 @@ impl State {
     pub(crate) fn append(&mut self, part: u32, write: StoredWrite) -> Result<(), DecodeError> {
         let slot = &self.heads[self.active.parts[part as usize].slot];
         assert_eq!(slot.head.journal, write.journal, "a write's head is changed just before it is appended");
+        self.times.add(&write)?;
         self.active.append(part, &slot.persistence_id, write)
     }
 

@@ -67,14 +67,24 @@ const PIPELINED_ATOMIC_WRITES: Repeated = Repeated { field: 5, bytes: ATOMIC_WRI
 const PIPELINED_WRITE: Repeated = Repeated { field: 2, bytes: 0, inside: &[PIPELINED_ATOMIC_WRITES] };
 const PIPELINED_RECOVERY: Repeated = Repeated { field: 6, bytes: size_of::<crate::v1::RecoverRequest>(), inside: &[] };
 const PIPELINED_SAVE: Repeated = Repeated { field: 8, bytes: size_of::<crate::v1::SaveRequest>(), inside: &[] };
+/// The origins are converted while the decoded ones still exist.
+const IMPORT: &[Repeated] = &[
+    Repeated { field: 1, ..PIPELINED_WRITE },
+    Repeated { field: 2, bytes: size_of::<crate::v1::Origin>() + size_of::<cairn_machine::Origin>() + 32, inside: &[] },
+];
+const PIPELINED_IMPORT: Repeated = Repeated { field: 10, bytes: size_of::<crate::v1::ImportRequest>(), inside: IMPORT };
 const REQUESTS: Repeated = Repeated {
     field: 1,
     bytes: size_of::<crate::v1::pipeline_request::Request>(),
-    inside: &[PIPELINED_WRITE, PIPELINED_RECOVERY, PIPELINED_SAVE],
+    inside: &[PIPELINED_WRITE, PIPELINED_RECOVERY, PIPELINED_SAVE, PIPELINED_IMPORT],
 };
 
 impl ServiceMessage for crate::v1::WriteRequest {
     const ELEMENTS: &'static [Repeated] = &[ATOMIC_WRITES];
+}
+
+impl ServiceMessage for crate::v1::ImportRequest {
+    const ELEMENTS: &'static [Repeated] = IMPORT;
 }
 
 impl ServiceMessage for crate::v1::PipelineRequest {
@@ -110,7 +120,7 @@ as_generated! {
     ListSnapshotsResponse, LoadRequest, LoadResponse, RecoverRequest, RecoverResponse, RemoveRequest,
     ReplaceRequest, SetAddressRequest, ReplayRequest, ReplayResponse, SaveRequest, SaveResponse, PurgeRequest, PurgeResponse, StatusRequest, StatusResponse,
     TransferLeaderRequest, UploadRequest, UploadResponse, WithdrawRequest, WithdrawResponse, WriteResponse,
-    ReadRequest, ReadResponse, SaveSnapshotRequest, SubscribeRequest, SubscribeResponse,
+    ReadRequest, ReadResponse, SaveSnapshotRequest, SubscribeRequest, SubscribeResponse, OffsetAtRequest, OffsetAtResponse,
     BaseRequest, BaseResponse, EntriesRequest, EntriesResponse, MarkRequest, MarkResponse, ShardPoint,
 }
 

@@ -12,7 +12,7 @@ use prost::encoding::{self, DecodeContext, WireType, int64, skip_field};
 use prost::{DecodeError, Message};
 use smallvec::SmallVec;
 
-use crate::v1::WriteRequest;
+use crate::v1::{Origin, WriteRequest};
 use crate::wire::field_numbers::{AFTER, ATOMIC_WRITES, EPOCH, PERSISTENCE_ID, WRITER_ID};
 
 /// `cairn.v1.PipelineRequest`.
@@ -32,7 +32,7 @@ pub mod pipeline_request {
         #[prost(uint64, tag = "1")]
         pub request_id: u64,
         /// The operation.
-        #[prost(oneof = "request::Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
+        #[prost(oneof = "request::Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
         pub kind: Option<request::Kind>,
     }
 
@@ -41,7 +41,7 @@ pub mod pipeline_request {
         use crate::v1::{
             ClaimRequest, DeleteSnapshotsRequest, DeleteToRequest, HighestRequest, RecoverRequest, ReplayRequest, SaveRequest,
         };
-        use crate::wire::pipeline::PipelinedWrite;
+        use crate::wire::pipeline::{ImportRequest, PipelinedWrite};
 
         /// The operation of a pipeline request.
         #[derive(Clone, PartialEq, prost::Oneof)]
@@ -70,8 +70,22 @@ pub mod pipeline_request {
             /// Deletes snapshots.
             #[prost(message, tag = "9")]
             DeleteSnapshots(DeleteSnapshotsRequest),
+            /// Stores atomic writes with their origins. Boxed to keep the enum small.
+            #[prost(message, boxed, tag = "10")]
+            Import(Box<ImportRequest>),
         }
     }
+}
+
+/// `cairn.v1.ImportRequest`.
+#[derive(Clone, PartialEq, Message)]
+pub struct ImportRequest {
+    /// The events.
+    #[prost(message, optional, tag = "1")]
+    pub write: Option<PipelinedWrite>,
+    /// One for each event.
+    #[prost(message, repeated, tag = "2")]
+    pub origins: Vec<Origin>,
 }
 
 /// `cairn.v1.WriteRequest`, with its strings and atomic writes left undecoded.

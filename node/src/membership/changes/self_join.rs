@@ -54,6 +54,7 @@ impl Changes {
         check_client_address(&node, &staying)?;
         let add_learner = move |core: Arc<Core>, mut steps: Steps| async move {
             let first = &core.shards[0];
+            super::check_version(&core, &node, &mut steps).await?;
             // Also if it is known: the entry may not be committed yet.
             steps.wait_for(|| first.group.add_learner(node.clone())).await?;
             steps.record(format!("{node} was admitted at its own request"));

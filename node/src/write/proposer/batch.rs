@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use cairn_machine::limits::{BATCH_BYTES_MAX, BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, WRITE_BYTES_MAX};
+use cairn_machine::limits::{BATCH_BYTES_MAX, BATCH_BYTES_TARGET, BATCH_COMMANDS_MAX, IMPORT_BYTES_MAX};
 use cairn_machine::{Command, PersistenceId};
 
 use super::cost::Class;
@@ -12,7 +12,7 @@ use super::{Part, Queued, Submission};
 /// The budget that small commands have even after medium ones have used up the common one.
 const SMALL_RESERVE: usize = BATCH_BYTES_TARGET / 4;
 
-const _: () = assert!(WRITE_BYTES_MAX + BATCH_BYTES_TARGET + SMALL_RESERVE < BATCH_BYTES_MAX);
+const _: () = assert!(IMPORT_BYTES_MAX + BATCH_BYTES_TARGET + SMALL_RESERVE < BATCH_BYTES_MAX);
 
 /// A batch under construction.
 pub(super) struct BatchBuilder<'a> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cairn_api::v1::pipeline_response::response::Kind;
 use cairn_api::v1::{self, Failure, Reason};
-use cairn_testkit::{replay_request, strong, write_request};
+use cairn_testkit::{eventually, replay_request, strong, write_request};
 use prost::Message;
 use prost::encoding::{bytes, uint64};
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
@@ -15,11 +15,12 @@ const PRINCIPALS: &[(&str, &str)] = &[
     ("nothing", ""),
     ("reader", "read = ['app|']"),
     ("writer", "write = ['app|']"),
+    ("importer", "import = ['app|']"),
     ("deleter", "delete = ['app|']"),
     // These pass the rule of a method, so its handler must check both the id and the grant.
-    ("neighbour", "write = ['other|']\ndelete = ['other|']"),
+    ("neighbour", "import = ['other|']\ndelete = ['other|']"),
     ("wide_reader", "read = ['app|']\nwrite = ['other|']\ndelete = ['other|']"),
-    ("wide_writer", "write = ['app|']\ndelete = ['other|']"),
+    ("wide_writer", "write = ['app|']\nimport = ['other|']\ndelete = ['other|']"),
     ("monitor", "roles = ['monitor']"),
     ("backup", "roles = ['backup']"),
     ("admin", "roles = ['admin']"),
@@ -34,11 +35,12 @@ enum Allowed {
     Only(&'static [&'static str]),
 }
 
-const READ: Allowed = Allowed::Only(&["reader", "writer", "wide_reader", "wide_writer"]);
-const WRITE: Allowed = Allowed::Only(&["writer", "wide_writer"]);
+const READ: Allowed = Allowed::Only(&["reader", "writer", "importer", "wide_reader", "wide_writer"]);
+const WRITE: Allowed = Allowed::Only(&["writer", "importer", "wide_writer"]);
+const IMPORT: Allowed = Allowed::Only(&["importer"]);
 const DELETE: Allowed = Allowed::Only(&["deleter"]);
 /// These streams are filtered instead.
-const READ_ANYWHERE: Allowed = Allowed::Only(&["reader", "writer", "wide_reader", "wide_writer", "neighbour"]);
+const READ_ANYWHERE: Allowed = Allowed::Only(&["reader", "writer", "importer", "wide_reader", "wide_writer", "neighbour"]);
 const BACKUP: Allowed = Allowed::Only(&["backup"]);
 const ADMIN: Allowed = Allowed::Only(&["admin"]);
 
@@ -73,6 +75,7 @@ fn table(id: &str) -> Vec<Row> {
     let subscribe = |prefix: &str| v1::SubscribeRequest { persistence_id_prefix: prefix.into(), ..Default::default() };
     vec![
         row("Journal/Write", Some("write"), WRITE, write_request(id, 1, b"event")),
+        row("Journal/Import", Some("import"), IMPORT, crate::import::import_request(id, 2, 1)),
         row("Journal/Claim", Some("claim"), WRITE, about!(ClaimRequest { writer_id: "first".into() })),
         row("Journal/Highest", Some("highest"), READ, about!(HighestRequest { freshness: Some(strong()) })),
         row("Journal/Replay", Some("replay"), READ, replay_request(id, strong())),
@@ -93,6 +96,7 @@ fn table(id: &str) -> Vec<Row> {
         row("Streams/Read", None, READ, about!(ReadRequest {})),
         row("Streams/Subscribe", None, READ, subscribe("app|")),
         row("Streams/Subscribe", None, READ_ANYWHERE, subscribe("")),
+        row("Streams/OffsetAt", None, READ_ANYWHERE, ()),
         row("Streams/SaveSnapshot", None, WRITE, v1::SaveSnapshotRequest { header, data: "state".into(), last: true }),
         row("Cluster/Status", None, AnyPrincipal, ()),
         row("Cluster/Add", None, ADMIN, ()),
@@ -190,6 +194,17 @@ async fn every_method_and_pipelined_request_is_authorized_for_every_role_direct_
 
     let secured = Secured::start(3, 1, &policy(PRINCIPALS)).await;
     let (leader, follower) = (secured.cluster.leader(0).await, secured.cluster.follower(0).await);
+    for node in [leader, follower] {
+        let first = crate::import::import_request("app|importer|first", 1, 1).encode_to_vec();
+        let import = async || {
+            Call::with(secured.cluster.channel(node), Some("importer"), "cairn.v1.Journal/Import", &first)
+                .await
+                .next::<()>()
+                .await
+                .ok()
+        };
+        eventually("all members have reported their version", import).await;
+    }
     for token in PRINCIPALS.iter().map(|(name, _)| Some(*name)).chain([None, Some("forged")]) {
         for node in [leader, follower] {
             let id = |way: &str| format!("app|{}|{node}|{way}", token.unwrap_or("none"));
@@ -222,7 +237,7 @@ async fn every_method_and_pipelined_request_is_authorized_for_every_role_direct_
     let authors: BTreeSet<_> = all.journals.iter().map(|journal| journal.persistence_id.split('|').nth(1).unwrap()).collect();
     assert_eq!(
         Vec::from_iter(authors.into_iter().filter(|name| *name != "deleter")),
-        ["wide_writer", "writer"],
+        ["importer", "wide_writer", "writer"],
         "a denied command has no effect"
     );
 }

@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use cairn_client::{Builder, Cairn, Error, Write};
-use cairn_machine::WriteReply;
+use cairn_client::{Builder, Cairn, Error};
 
 use crate::global_options::GlobalOptions;
-use crate::jsonl::import::Target;
 use crate::output::eprint_line;
 use crate::process::logging;
 
@@ -60,13 +58,5 @@ async fn connect_with(builder: Builder, more_filter: &str, options: &GlobalOptio
             Err(error).context(format!("connect to {}", options.endpoints.join(", ")))
         }
         connected => connected.with_context(|| format!("connect to {}", options.cluster())),
-    }
-}
-
-impl Target for Cairn {
-    type Error = Error;
-
-    async fn write_batch(&self, writes: Vec<Write>) -> Result<Vec<WriteReply>, Error> {
-        Self::write_batch(self, &writes).await
     }
 }

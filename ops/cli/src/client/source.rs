@@ -1,8 +1,8 @@
 //! Read source for events and snapshots: the shard leaders, or one specific node.
 
 use cairn_api::Freshness;
-use cairn_client::{Cairn, Error, FollowShard, Journal, Journals, Replay};
-use cairn_machine::{PersistenceId, Position, SequenceNumber, ShardId};
+use cairn_client::{Cairn, Error, Journal, Journals, Replay, SubscribeRequest};
+use cairn_machine::{PersistenceId, SLICES, SequenceNumber, ShardId};
 
 /// Where reads are sent.
 #[derive(Clone, Debug)]
@@ -72,12 +72,15 @@ impl Source {
         self.cairn.shards().await
     }
 
-    /// Streams a shard's current events in commit order.
-    pub fn shard(&self, shard: ShardId) -> FollowShard {
-        let events = self.cairn.follow_shard(shard, Position(0)).current();
+    /// Prepares a subscription to one of `count` shards.
+    pub fn subscribe(&self, shard: ShardId, count: u16) -> SubscribeRequest {
+        let (mut request, slices) = (self.cairn.subscribe(), SLICES / count);
+        if count > 1 {
+            request = request.slices(shard.0 * slices, (shard.0 + 1) * slices - 1);
+        }
         match &self.node {
-            Some(address) => events.at(address.as_str()).start(),
-            None => events.start(),
+            Some(address) => request.at(address.as_str()),
+            None => request,
         }
     }
 }

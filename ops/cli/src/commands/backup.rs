@@ -16,11 +16,11 @@ use cairn_machine::Timestamp;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::commands::journal::time;
 use crate::exit::ExitError;
 use crate::global_options::GlobalOptions;
 use crate::process::signals;
 use crate::text::times::Period;
+use crate::text::times::time;
 use crate::text::values;
 
 /// Footer of the help of each subcommand.

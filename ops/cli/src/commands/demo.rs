@@ -22,12 +22,14 @@ use bytesize::ByteSize;
 use cairn_api::input;
 use cairn_client::Cairn;
 use clap::Args;
+use futures::TryStreamExt;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
 use crate::error;
 use crate::exit::{Exit, ExitError};
-use crate::jsonl::import::{ImportError, ImportLimits, Imported, InputWrites, import};
+use crate::import::{ImportSettings, Imported, import};
+use crate::jsonl::input::Inputs;
 use crate::local_cluster::{CLUSTER_FILE, LocalCluster, Ports, temporary_dir};
 use crate::process::signals;
 use kill::Kill;
@@ -51,9 +53,6 @@ const READY_DEADLINE: Duration = Duration::from_secs(30);
 const STOP_DEADLINE: Duration = Duration::from_secs(5);
 /// A leader is killed when each of these fractions of the events has been acknowledged.
 const KILLS_AT: [f64; 2] = [0.12, 0.5];
-/// One atomic write per request, so that counting requests in flight counts writes. A burst takes several batches, so that some
-/// of its writes are in flight when others have been acknowledged. A short read-ahead leaves events for the next kill.
-const LIMITS: ImportLimits = ImportLimits { requests_in_flight_max: 64, writes_per_request_max: 1, writes_ahead_max: 192 };
 
 /// Arguments of `cairn demo`.
 #[derive(Debug, Args)]
@@ -118,7 +117,8 @@ fn check_free_space(dir: &Path) -> anyhow::Result<()> {
 
 async fn run_scenario(dir: &Path, shards: Option<u16>, events: &[u8]) -> anyhow::Result<()> {
     let started = Instant::now();
-    let total = count_events(events);
+    let contents = Inputs::new(events).check(None).await?;
+    let total = contents.events;
     let reporter = Reporter::new(total);
     let mut cluster = LocalCluster::open(dir, Some(3), shards, Ports::Free)?;
     cluster.start()?;
@@ -133,11 +133,11 @@ async fn run_scenario(dir: &Path, shards: Option<u16>, events: &[u8]) -> anyhow:
     let (imported, kills) = import_and_kill(&mut cluster, &record, &reporter, events, total).await?;
     reporter.print_line(format_args!(
         "imported {} events in {} atomic writes; reading everything back from every node",
-        imported.events, imported.atomic_writes
+        imported.stored, contents.atomic_writes
     ));
     cluster.ready(READY_DEADLINE).await?;
     let journals = record.into_journals();
-    ensure!(imported.events == total, "{} events were imported instead of {total}", imported.events);
+    ensure!(imported.stored == total, "{} events were imported instead of {total}", imported.stored);
     ensure!(imported.out_of_order == 0, "{} writes were stored out of order", imported.out_of_order);
     read_back(&cluster, &journals, &reporter).await?;
     cluster.stop(STOP_DEADLINE).await;
@@ -158,11 +158,6 @@ async fn run_scenario(dir: &Path, shards: Option<u16>, events: &[u8]) -> anyhow:
     Ok(())
 }
 
-/// Counts events as the import does: blank lines are skipped and the final newline is optional.
-fn count_events(lines: &[u8]) -> u64 {
-    lines.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()).count() as u64
-}
-
 /// Runs the import while killing and restarting leaders.
 async fn import_and_kill(
     cluster: &mut LocalCluster,
@@ -172,11 +167,17 @@ async fn import_and_kill(
     total: u64,
 ) -> anyhow::Result<(Imported, Vec<Kill>)> {
     let cairn = Cairn::connect(cluster.endpoints()).await.context("connect to the cluster")?;
-    let shards = cairn.shards().await?;
+    // One atomic write per request, so that counting requests in flight counts writes. A burst takes several batches, so that some
+    // of its writes are in flight when others have been acknowledged. A short window leaves events for the next kill.
+    let settings =
+        ImportSettings { requests_in_flight_max: 64, writes_per_request_max: 1, window_inputs_max: 192, ..ImportSettings::new() };
     let limiter = kill::RateLimiter::default();
     let importing = async {
-        let imported = import(InputWrites::new(events), &cairn, shards, record, LIMITS).await;
-        imported.map_err(|error: ImportError<_>| anyhow!(error).context("import"))
+        let paced = Inputs::new(events).into_stream().and_then(|input| async move {
+            record.ready().await;
+            Ok(input)
+        });
+        import(paced, &cairn, &settings, record).await.context("import")
     };
     let killing = async {
         let mut kills = Vec::new();
@@ -211,16 +212,4 @@ async fn read_back(cluster: &LocalCluster, journals: &Journals, reporter: &Repor
     }
     ensure!(differences.is_empty(), "the data read back differs from what was acknowledged:\n  {}", differences.join("\n  "));
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn event_count_matches_the_import() {
-        for (lines, events) in [("", 0), ("one", 1), ("one\n", 1), ("one\ntwo", 2), ("one\r\n\r\n\ntwo\n\n", 2)] {
-            assert_eq!(count_events(lines.as_bytes()), events, "{lines:?}");
-        }
-    }
 }

@@ -7,10 +7,6 @@ mod read;
 mod tail_shard;
 mod view;
 
-pub use view::time;
-
-use std::path::PathBuf;
-
 use cairn_client::{Deletion, Listing};
 use cairn_machine::SequenceNumber;
 use clap::{Args, Subcommand};
@@ -18,10 +14,10 @@ use serde::Serialize;
 
 use crate::client::cluster::connect;
 use crate::global_options::GlobalOptions;
-use crate::jsonl::export::Order;
 use crate::jsonl::format;
 use crate::output::Row;
 use crate::process::signals;
+use crate::text::times::time;
 use crate::text::values;
 
 /// Journals per page of `ls`. Each page is printed as its own table, with its own column widths.
@@ -69,30 +65,12 @@ pub enum JournalCommand {
     },
     /// Import events from JSON Lines or a JSON array, plain or gzip.
     #[command(after_help = format::FORMAT)]
-    Import {
-        /// Input file, or `-` for standard input.
-        file: PathBuf,
-        /// Maximum concurrent requests.
-        #[arg(long, value_name = "N", default_value_t = 1024, value_parser = clap::value_parser!(u16).range(1..))]
-        in_flight: u16,
-    },
+    Import(import_export::ImportArguments),
     /// Export events to a JSON Lines file.
-    #[command(after_help = "An export is not a backup. It omits deleted events and each event's timestamp,\n\
-                            writer and position. Run `cairn snapshot export` afterward for snapshots and\n\
-                            fully deleted journals. For the format, see `cairn journal import --help`.")]
-    Export {
-        /// Output file, or `-` for standard output.
-        #[arg(default_value = "-")]
-        file: PathBuf,
-        /// Only persistence ids with this prefix.
-        #[arg(long, default_value = "", hide_default_value = true)]
-        prefix: String,
-        /// id, or position (commit order).
-        #[arg(long, value_enum, default_value_t, hide_possible_values = true)]
-        order: Order,
-        #[command(flatten)]
-        from: FromNode,
-    },
+    #[command(after_help = "An export has each event's time and writer, and the deletions.\n\
+                            It is not a backup: run `cairn snapshot export` afterward.\n\
+                            For the format, see `cairn journal import --help`.")]
+    Export(import_export::ExportArguments),
 }
 
 /// Flags for reading from one specific node.
@@ -135,12 +113,8 @@ pub async fn run(command: &JournalCommand, options: &GlobalOptions) -> anyhow::R
         JournalCommand::Highest { persistence_id } => highest(persistence_id, options).await,
         JournalCommand::DeleteTo { persistence_id, to, permanent } => delete_to(persistence_id, *to, *permanent, options).await,
         JournalCommand::Ls { prefix, limit } => list(prefix, *limit, options).await,
-        JournalCommand::Import { file, in_flight } => {
-            signals::interruptible(import_export::import_file(file, *in_flight, options)).await
-        }
-        JournalCommand::Export { file, prefix, order, from } => {
-            signals::interruptible(import_export::export_file(file, prefix, *order, from, options)).await
-        }
+        JournalCommand::Import(arguments) => signals::interruptible(import_export::import_file(arguments, options)).await,
+        JournalCommand::Export(arguments) => signals::interruptible(import_export::export_file(arguments, options)).await,
     }
 }
 

@@ -73,8 +73,11 @@ pub enum SnapshotCommand {
     Import {
         /// Input file, or `-` for standard input.
         file: PathBuf,
+        /// Replace different snapshots with the same number.
+        #[arg(long)]
+        replace: bool,
     },
-    /// Export snapshots and fully deleted journals to a JSON Lines file.
+    /// Export snapshots to a JSON Lines file.
     #[command(after_help = "Run it after `cairn journal export`. See `import --help` for the format.")]
     Export {
         /// Output file, or `-` for standard output.
@@ -183,8 +186,8 @@ pub async fn run(command: &SnapshotCommand, options: &GlobalOptions) -> anyhow::
             view::list(&connect(options).await?.journal(persistence_id.as_str())?, bounds.criteria(), options.output).await
         }
         SnapshotCommand::Delete { persistence_id, which, bounds } => delete(persistence_id, which, bounds, options).await,
-        SnapshotCommand::Import { file } => {
-            abort_uploads_on_error(async |connected| import_export::import_file(file, options, connected).await).await
+        SnapshotCommand::Import { file, replace } => {
+            abort_uploads_on_error(async |connected| import_export::import_file(file, *replace, options, connected).await).await
         }
         SnapshotCommand::Export { file, prefix, from } => {
             signals::interruptible(import_export::export_file(file, prefix, from, options)).await

@@ -68,7 +68,7 @@ pub fn parse<'a, T: Deserialize<'a>>(text: &'a str) -> Result<T, LineError> {
 pub enum Kind {
     /// An event of `journal export`.
     Event,
-    /// A snapshot or a fully deleted journal of `snapshot export`.
+    /// A snapshot of `snapshot export`.
     Snapshot,
 }
 
@@ -76,13 +76,13 @@ pub enum Kind {
 pub fn explain(text: &str, expected: Kind, error: LineError) -> LineError {
     let Ok(fields) = serde_json::from_str::<BTreeMap<String, Option<IgnoredAny>>>(text) else { return error };
     let has = |name: &str| fields.get(name).is_some_and(Option::is_some);
-    let is_snapshot = (has("timestamp") && has("payload")) || (has("deleted_to") && !has("highest"));
+    let is_snapshot = has("timestamp") && has("payload");
     LineError::Misplaced(if has("position") && has("stored") {
         "this is the output of `cairn journal read` or `tail`, which cannot be imported; use `cairn journal export`"
     } else if has("save_number") {
         "this is a list of snapshots without their content; use `cairn snapshot export`"
     } else if expected == Kind::Event && is_snapshot {
-        "`timestamp` and `deleted_to` are not fields of an event; if this file holds snapshots, use `cairn snapshot import`"
+        "`timestamp` is not a field of an event, whose time is `stored`; if this file holds snapshots, use `cairn snapshot import`"
     } else if expected == Kind::Snapshot && !has("timestamp") && !has("deleted_to") && (has("payload") || has("event")) {
         "missing field `timestamp`; if this file holds events, use `cairn journal import`"
     } else {

@@ -1,6 +1,6 @@
 //! The JSON Lines event format of `cairn journal import` and `cairn journal export`.
 //!
-//! Each line is one event. `timestamp_ms` and `event` together form a payload that is stored verbatim, so that an export
+//! Each line is one event, or the deletion marks of a journal. `timestamp_ms` and `event` together form a payload that is stored verbatim, so that an export
 //! reproduces the line byte for byte. Any other payload is written as `payload`, with its bytes in base64.
 //!
 //! Invariants
@@ -15,13 +15,14 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use cairn_api::input::brief;
-use cairn_machine::{Event, Payload, PersistenceId, SequenceNumber, StoredEvent};
+use cairn_machine::{Event, Origin, Payload, PersistenceId, SequenceNumber, StoredEvent, Timestamp, WriterId};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 use super::fields::{self, Integer, Kind, or_default};
+use crate::import::InputDeletion;
 use crate::output::{escape_json, is_unsafe, one_line};
-use crate::text::values;
+use crate::text::{times, values};
 
 /// Serializer id of a payload built from `timestamp_ms` and `event`. Persisted: never reuse.
 pub const LINE_SERIALIZER_ID: i32 = 0;
@@ -29,37 +30,63 @@ pub const LINE_SERIALIZER_ID: i32 = 0;
 pub const LINE_MANIFEST: &str = "cairn.line.v1";
 
 /// The longest message of the JSON parser, in bytes. It quotes names and values whole.
-const MESSAGE_BYTES_MAX: usize = 360;
+const MESSAGE_BYTES_MAX: usize = 460;
 
 /// Footer of `cairn journal import --help`.
 pub const FORMAT: &str = r#"Each line is one event, with either a serialized payload or free-form JSON:
-
 {"persistence_id":"a|1","sequence_number":1,"payload":{"serializer_id":4202,"manifest":"paid#1","base64":"eyJjZW50cyI6NX0="}}
 {"persistence_id":"b|1","sequence_number":1,"timestamp_ms":1388326658000,"event":{"cents":5}}
+Optional: write, write_events, stored, writer, deleted, adapter_manifest,
+metadata, tags. A line with deleted_to and removed_to deletes earlier events.
+It is safe to repeat, and fences running actors. See ops/docs/import-export.md."#;
 
-Optional fields: write, adapter_manifest, metadata, tags.
-See ops/docs/import-export.md.
-An import is safe to repeat. It fences current writers, so stop actors first."#;
-
-/// One event line.
+/// One line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Line {
+pub enum Line {
+    /// An event.
+    Event(Box<EventLine>),
+    /// The deletion marks of a journal.
+    Deletion(InputDeletion),
+}
+
+/// The line of an event.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EventLine {
     /// The journal.
     pub persistence_id: PersistenceId,
     /// First sequence number of the event's atomic write.
     pub write: SequenceNumber,
+    /// The number of lines of that write, if it is known.
+    pub write_events: Option<usize>,
     /// The event.
     pub event: Event,
+    /// Its time and writer.
+    pub origin: Origin,
+    /// Whether it is logically deleted.
+    pub is_deleted: bool,
 }
 
-#[derive(Deserialize, Serialize)]
+#[derive(Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 struct Text<'a> {
     #[serde(borrow)]
     persistence_id: Cow<'a, str>,
-    sequence_number: Integer<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sequence_number: Option<Integer<u64>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     write: Option<Integer<u64>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    write_events: Option<Integer<usize>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stored: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    writer: Option<Cow<'a, str>>,
+    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "std::ops::Not::not")]
+    deleted: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    deleted_to: Option<Integer<u64>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    removed_to: Option<Integer<u64>>,
     #[serde(borrow, default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     timestamp_ms: Option<&'a RawValue>,
     #[serde(borrow, default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
@@ -144,6 +171,14 @@ pub enum LineError {
     /// A snapshot record also describes a fully deleted journal.
     #[error("expected either a snapshot or `deleted_to`, not both")]
     SnapshotAndDeletion,
+    /// A record mixes an event with deletion marks, or has inconsistent marks.
+    #[error(
+        "a record with deletion marks has only `persistence_id`, `deleted_to` and optionally a `removed_to` that is no higher"
+    )]
+    Deletion,
+    /// `stored` is not a time.
+    #[error("stored: expected a time with its offset, such as \"2026-01-31T12:00:00.123456Z\"")]
+    Time,
     /// A field has an invalid value.
     #[error(transparent)]
     Invalid(#[from] cairn_machine::Invalid),
@@ -180,6 +215,16 @@ impl Line {
     pub fn parse(text: &str) -> Result<Self, LineError> {
         let text: Text<'_> = fields::parse(text).map_err(|error| fields::explain(text, Kind::Event, error))?;
         let is_absent = |field: Option<&RawValue>| field.is_none_or(|json| json.get() == "null");
+        let persistence_id = PersistenceId::new(&*text.persistence_id)?;
+        if text.deleted_to.or(text.removed_to).is_some() {
+            let [deleted_to, removed_to] = [text.deleted_to, text.removed_to].map(|to| SequenceNumber(to.map_or(0, |to| to.0)));
+            let has_event = text.sequence_number.is_some() || text.payload.is_some() || !is_absent(text.event);
+            if has_event || removed_to > deleted_to || deleted_to > SequenceNumber::MAX {
+                return Err(LineError::Deletion);
+            }
+            return Ok(Self::Deletion(InputDeletion { persistence_id, deleted_to, removed_to }));
+        }
+        let sequence_number = text.sequence_number.ok_or(LineError::Missing("sequence_number"))?;
         let payload = match (text.timestamp_ms, text.event, text.payload) {
             (timestamp_ms, event, Some(payload)) if is_absent(timestamp_ms) && is_absent(event) => payload.decode("payload")?,
             // Next to `timestamp_ms`, `null` is an event like any other JSON.
@@ -192,19 +237,39 @@ impl Line {
             _ => return Err(LineError::Payload),
         };
         let event = Event {
-            sequence_number: SequenceNumber(text.sequence_number.0),
+            sequence_number: SequenceNumber(sequence_number.0),
             payload,
             adapter_manifest: text.adapter_manifest,
             metadata: text.metadata.map(|metadata| metadata.decode("metadata")).transpose()?,
             tags: text.tags,
         };
-        let write = SequenceNumber(text.write.unwrap_or(text.sequence_number).0);
-        Ok(Self { persistence_id: PersistenceId::new(&*text.persistence_id)?, write, event })
+        let timestamp =
+            text.stored.map(|time| time.trim().parse::<jiff::Timestamp>().map_err(|_| LineError::Time)).transpose()?;
+        Ok(Self::Event(Box::new(EventLine {
+            persistence_id,
+            write: SequenceNumber(text.write.unwrap_or(sequence_number).0),
+            write_events: text.write_events.map(|count| count.0),
+            event,
+            origin: Origin {
+                timestamp: timestamp.map(|time| Timestamp(time.as_microsecond())),
+                writer: text.writer.map(|writer| WriterId::new(&*writer)).transpose()?,
+            },
+            is_deleted: text.deleted,
+        })))
     }
+}
 
+impl EventLine {
     /// Converts a stored event to a line.
     pub fn of(persistence_id: &PersistenceId, stored: StoredEvent) -> Self {
-        Self { persistence_id: persistence_id.clone(), write: stored.write_first, event: stored.event }
+        Self {
+            persistence_id: persistence_id.clone(),
+            write: stored.write_first,
+            write_events: None,
+            event: stored.event,
+            origin: Origin { timestamp: Some(stored.timestamp), writer: Some(stored.writer) },
+            is_deleted: stored.deleted,
+        }
     }
 
     /// Appends the line to `out`, including the newline.
@@ -213,16 +278,33 @@ impl Line {
         let line = line_payload(&event.payload);
         let text = Text {
             persistence_id: Cow::Borrowed(self.persistence_id.as_str()),
-            sequence_number: Integer(event.sequence_number.0),
+            sequence_number: Some(Integer(event.sequence_number.0)),
             write: Some(Integer(self.write.0)),
+            write_events: self.write_events.map(Integer),
+            stored: self.origin.timestamp.map(times::time),
+            writer: self.origin.writer.as_ref().map(|writer| writer.as_str().into()),
+            deleted: self.is_deleted,
             timestamp_ms: line.as_ref().map(|line| line.timestamp_ms),
             event: line.as_ref().map(|line| line.event),
             payload: line.is_none().then(|| PayloadText::encode(&event.payload)),
             adapter_manifest: event.adapter_manifest.clone(),
             metadata: event.metadata.as_ref().map(PayloadText::encode),
             tags: event.tags.clone(),
+            ..Text::default()
         };
-        let json = serde_json::to_string(&text).expect("serializing string keys to memory cannot fail");
+        text.render(out);
+    }
+}
+
+/// Appends the line of a journal's deletion marks to `out`, including the newline.
+pub fn render_deletion(InputDeletion { persistence_id, deleted_to, removed_to }: &InputDeletion, out: &mut Vec<u8>) {
+    let (deleted_to, removed_to) = (Some(Integer(deleted_to.0)), Some(Integer(removed_to.0)));
+    Text { persistence_id: Cow::Borrowed(persistence_id.as_str()), deleted_to, removed_to, ..Text::default() }.render(out);
+}
+
+impl Text<'_> {
+    fn render(&self, out: &mut Vec<u8>) {
+        let json = serde_json::to_string(self).expect("serializing string keys to memory cannot fail");
         out.extend_from_slice(escape_json(&json).as_bytes());
         out.push(b'\n');
     }
@@ -267,7 +349,10 @@ mod tests {
 
     fn rendered(line: &Line) -> String {
         let mut out = Vec::new();
-        line.render(&mut out);
+        match line {
+            Line::Event(event) => event.render(&mut out),
+            Line::Deletion(deletion) => render_deletion(deletion, &mut out),
+        }
         String::from_utf8(out).expect("JSON is text")
     }
 
@@ -306,6 +391,7 @@ mod tests {
             r#"{"persistence_id":"a","sequence_number":1,"write":1,"timestamp_ms":1.50e3,"event":{"b": 1,"a":"\u00e9\/", "n":123456789012345678901234567890}}"#,
         );
         round_trips(r#"{"persistence_id":"a\"\u0000é","sequence_number":7,"write":5,"timestamp_ms":-1,"event":null}"#);
+        round_trips(r#"{"persistence_id":"a","deleted_to":7,"removed_to":5}"#);
     }
 
     #[test]
@@ -327,7 +413,10 @@ mod tests {
     fn other_payloads_round_trip_as_base64() {
         let payload = Payload { serializer_id: -7, manifest: "M".to_owned(), bytes: Bytes::from_static(&[0, 255, 10]) };
         for (manifest, bytes) in [("M", &b"\0\xff\n"[..]), (LINE_MANIFEST, b"{\"timestamp_ms\":1}"), (LINE_MANIFEST, b"{")] {
-            let line = Line {
+            let line = Line::Event(Box::new(EventLine {
+                write_events: Some(2),
+                origin: Origin { timestamp: Some(Timestamp(1_388_326_658_000_001)), writer: Some(WriterId::default()) },
+                is_deleted: true,
                 persistence_id: PersistenceId::new("p").expect("a valid id"),
                 write: SequenceNumber(3),
                 event: Event {
@@ -337,7 +426,7 @@ mod tests {
                     metadata: Some(payload.clone()),
                     tags: vec!["blue".to_owned(), "red".to_owned()],
                 },
-            };
+            }));
             assert_eq!(Line::parse(&rendered(&line)).expect("a valid line"), line);
         }
     }
@@ -366,7 +455,8 @@ mod tests {
             (r#"{"tags":"a,b"}"#, "tags: invalid type"),
             (r#"{"position":1,"stored":"2026-01-31T12:00:00Z"}"#, "cairn journal export"),
             (r#"{"timestamp":1,"payload":{}}"#, "cairn snapshot import"),
-            (r#"{"persistence_id":"a","deleted_to":1}"#, "cairn snapshot import"),
+            (r#"{"persistence_id":"a","deleted_to":1,"removed_to":2}"#, "no higher"),
+            (r#"{"persistence_id":"a","sequence_number":1,"event":1,"stored":"2026-01-31 12:00"}"#, "its offset"),
         ] {
             let found = Line::parse(text).expect_err(text).to_string();
             assert!(found.contains(expected) && !found.contains(" line "), "{text}: {found}");

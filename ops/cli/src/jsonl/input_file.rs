@@ -1,75 +1,92 @@
 //! Input file of an event or snapshot import.
 
-use std::io;
+use std::io::{self, Seek};
 use std::path::Path;
 
+use anyhow::Context;
 use indicatif::ProgressBar;
-use tokio::io::{AsyncBufRead, AsyncRead};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncReadExt, AsyncWriteExt};
 
 use crate::exit::{Exit, ExitError};
 use crate::text::encoding;
 use crate::{error, progress};
 
-type Opened = (Box<dyn AsyncBufRead + Unpin>, ProgressBar);
-
-/// Opens the input as UTF-8, with a progress bar that tracks how much was read. `-` means standard input.
-///
-/// # Errors
-/// If the file cannot be opened, or its format is not supported.
-pub async fn open(file: &Path) -> Result<Opened, ExitError> {
-    let opened = if file == Path::new("-") {
-        decoded(tokio::io::stdin(), progress::spinner("import")).await
-    } else {
-        open_named(file).await
-    };
-    opened.map_err(|error| ExitError::input(format!("open {}: {error}", file.display())))
+/// An input that can be read more than once, so that all of it is checked before any is stored.
+pub struct InputFile {
+    file: std::fs::File,
+    /// Its length when it was opened. What is appended later would be stored unchecked.
+    bytes: u64,
 }
 
-async fn open_named(file: &Path) -> io::Result<Opened> {
-    let opened = tokio::fs::File::open(file).await?;
-    let about = opened.metadata().await?;
-    // A pipe has no length.
-    let bar = if about.is_file() { progress::of_file("import", about.len()) } else { progress::spinner("import") };
-    decoded(bar.wrap_async_read(opened), bar).await
+impl InputFile {
+    /// Opens a file. A pipe, or `-` for standard input, is copied to an unnamed temporary file.
+    ///
+    /// # Errors
+    /// If the input cannot be opened or copied.
+    pub async fn open(path: &Path) -> anyhow::Result<Self> {
+        if path == Path::new("-") {
+            return Self::spool(tokio::io::stdin()).await;
+        }
+        let unreadable = |error| ExitError::input(format!("open {}: {error}", path.display()));
+        let opened = tokio::fs::File::open(path).await.map_err(unreadable)?;
+        match opened.metadata().await? {
+            about if about.is_dir() => Err(unreadable(io::ErrorKind::IsADirectory.into()).into()),
+            about if about.is_file() => Ok(Self { file: opened.into_std().await, bytes: about.len() }),
+            _ => Self::spool(opened).await,
+        }
+    }
+
+    async fn spool(input: impl AsyncRead + Unpin) -> anyhow::Result<Self> {
+        let copy = async {
+            let mut spool = tokio::fs::File::from_std(tempfile::tempfile()?);
+            let bytes = tokio::io::copy_buf(&mut tokio::io::BufReader::with_capacity(1 << 20, input), &mut spool).await?;
+            spool.flush().await?;
+            io::Result::Ok(Self { file: spool.into_std().await, bytes })
+        };
+        copy.await.with_context(|| {
+            format!("copy the input to {}; set TMPDIR to a directory with room, or name a file", std::env::temp_dir().display())
+        })
+    }
+
+    /// Runs `pass` over the text from its start, with a progress bar named `what`.
+    ///
+    /// # Errors
+    /// If the format is not supported, or `pass` fails.
+    pub async fn read<T>(
+        &mut self,
+        what: &'static str,
+        pass: impl AsyncFnOnce(Box<dyn AsyncBufRead + Unpin>, &ProgressBar) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        self.file.rewind()?;
+        let bar = progress::of_file(what, self.bytes);
+        let input = bar.wrap_async_read(tokio::fs::File::from_std(self.file.try_clone()?).take(self.bytes));
+        let outcome = match encoding::stream(input).await {
+            Ok(text) => pass(text, &bar).await,
+            Err(error) => Err(ExitError::input(error.to_string()).into()),
+        };
+        bar.finish_and_clear();
+        outcome
+    }
 }
 
-async fn decoded(input: impl AsyncRead + Unpin + 'static, bar: ProgressBar) -> io::Result<Opened> {
-    Ok((encoding::stream(input).await.inspect_err(|_| bar.finish_and_clear())?, bar))
-}
-
-/// Adds context to an import error, with advice to rerun if that would resume the import. That is the case after a timeout or an
-/// outage, unless the input was standard input, which has been consumed.
-pub fn stopped(file: &Path, error: impl Into<anyhow::Error>) -> anyhow::Error {
-    let error = error.into();
-    let is_resumable = file != Path::new("-") && matches!(error::exit_of(&error), Exit::Unavailable | Exit::Unknown);
-    let advice = if is_resumable {
-        "; run the same command again to resume, which resends the whole file (on a slow link, raise --deadline)"
-    } else {
-        ""
-    };
+/// Adds context to an import error, with advice to rerun if that would resume the import, as after a timeout or an outage.
+pub fn stopped(file: &Path, error: anyhow::Error) -> anyhow::Error {
+    let is_resumable = matches!(error::exit_of(&error), Exit::Unavailable | Exit::Unknown);
+    let advice = if is_resumable { "; import the same input again to resume (on a slow link, raise --deadline)" } else { "" };
     error.context(format!("import {}{advice}", file.display()))
 }
 
 #[cfg(test)]
 mod tests {
     use cairn_client::Error;
-    use cairn_machine::PersistenceId;
 
     use super::*;
-    use crate::jsonl::import::{ImportError, InputError};
 
     #[test]
     fn only_a_resumable_import_suggests_a_rerun() {
-        let without_response = |source| {
-            let persistence_id = PersistenceId::new("a").expect("a valid id");
-            ImportError::Write { line: 1, persistence_id, source }
-        };
-        let unavailable = || without_response(Error::Unavailable { message: String::new() });
-        let suggests_rerun = |file, error: ImportError<Error>| stopped(Path::new(file), error).to_string().contains("again");
-        assert!(suggests_rerun("events.jsonl", unavailable()));
-        assert!(suggests_rerun("events.jsonl", without_response(Error::Unknown { message: String::new() })));
-        assert!(!suggests_rerun("-", unavailable()), "standard input is consumed");
-        assert!(!suggests_rerun("events.jsonl", without_response(Error::Invalid { message: String::new() })));
-        assert!(!suggests_rerun("events.jsonl", InputError::TooLong { line: 1, bytes_max: 1 }.into()));
+        let suggests_rerun = |error: Error| stopped(Path::new("events.jsonl"), error.into()).to_string().contains("again");
+        assert!(suggests_rerun(Error::Unavailable { message: String::new() }));
+        assert!(suggests_rerun(Error::Unknown { message: String::new() }));
+        assert!(!suggests_rerun(Error::Invalid { message: String::new() }));
     }
 }

@@ -1,10 +1,14 @@
 //! Times in flags. A flag that selects or deletes data refuses a number whose unit is unclear, and a time in the future: either
 //! would silently select everything.
 
+use cairn_machine::TimeRange;
 use cairn_node::internals::{Clock, SystemClock};
+use clap::Args;
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::Offset;
+
+use crate::exit::{Exit, ExitError};
 
 const DAY_MILLIS: i64 = 86_400_000;
 /// A time that another machine has just printed can be ahead of this machine's clock.
@@ -32,6 +36,56 @@ impl Period {
     pub fn is_future(self) -> bool {
         self.first > SystemClock.now().0 / 1_000 + SKEW_MILLIS_MAX
     }
+}
+
+/// Flags that select events by time.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct EventTimes {
+    /// From this time, date or age (15m).
+    #[arg(long, value_name = "TIME", value_parser = event_time)]
+    since: Option<TimeRange>,
+    /// Up to this time, date or age.
+    #[arg(long, value_name = "TIME", value_parser = event_time)]
+    until: Option<TimeRange>,
+}
+
+impl EventTimes {
+    /// The selected times.
+    ///
+    /// # Errors
+    /// If the bounds are swapped.
+    pub fn range(self) -> Result<TimeRange, ExitError> {
+        let times = TimeRange::between(self.since.map(|since| since.since), self.until.map(|until| until.until));
+        if times.since > times.until { Err(ExitError::new(Exit::Usage, "--since is after --until")) } else { Ok(times) }
+    }
+}
+
+/// Parses the time of events, to the microsecond. A date covers its day, and a number of milliseconds its millisecond.
+pub fn event_time(text: &str) -> Result<TimeRange, String> {
+    let (text, at) = (text.trim(), |micros| TimeRange::at(cairn_machine::Timestamp(micros)));
+    // A longer one is a Unix time with its unit.
+    let age =
+        humantime::parse_duration(text).ok().filter(|age| text != "0" && age.as_secs() < LIKELY_SECONDS.start.unsigned_abs());
+    if let Some(age) = age {
+        return Ok(at(SystemClock.now().0 - age.as_micros() as i64));
+    }
+    if let Ok(time) = text.parse::<Timestamp>() {
+        return Ok(at(time.as_microsecond()));
+    }
+    let (period, number) = (cluster_time(text)?, text.trim_end_matches(char::is_alphabetic).parse::<i64>().ok());
+    match number {
+        Some(_) if period.is_future() => Err("this time is in the future; check its unit".to_owned()),
+        Some(number) if period.first < LIKELY_SECONDS.end => {
+            Err(format!("as a Unix time, {number} is before 1974; write an age with its unit, such as 15m"))
+        }
+        Some(micros) if micros >= LIKELY_MICROS_MIN => Ok(at(micros)),
+        _ => Ok(at(period.first * 1_000).including(at(period.last * 1_000 + 999))),
+    }
+}
+
+/// Formats a time in RFC 3339 and UTC.
+pub fn time(timestamp: cairn_machine::Timestamp) -> String {
+    Timestamp::from_microsecond(timestamp.0).map_or_else(|_| timestamp.to_string(), |time| time.to_string())
 }
 
 /// Parses a time that is to be stored. A date means its start.
@@ -101,6 +155,11 @@ fn period(text: &str) -> Result<Period, String> {
 mod tests {
     use super::*;
 
+    #[test]
+    fn time_is_formatted_in_utc() {
+        assert_eq!(time(cairn_machine::Timestamp(1_388_326_658_000_001)), "2013-12-29T14:17:38.000001Z");
+    }
+
     const NOON: i64 = 1_769_860_800_123;
 
     #[test]
@@ -119,6 +178,21 @@ mod tests {
         }
         assert!(cluster_time("1769860800123456789").is_ok_and(Period::is_future), "nanoseconds");
         cluster_time("1769860800").expect_err("seconds");
+    }
+
+    #[test]
+    fn event_time_is_exact_or_an_age() {
+        let micros = |text| event_time(text).map(|times| (times.since.0 - NOON * 1_000, times.until.0 - NOON * 1_000));
+        assert_eq!(
+            ["2026-01-31T12:00:00.123456Z", "1769860800123456", "1769860800123456us"].map(micros),
+            [Ok((456, 456)), Ok((456, 456)), Ok((456, 456))]
+        );
+        assert_eq!(micros("1769860800123"), Ok((0, 999)));
+        assert_eq!(event_time("1970-01-02").map(|day| day.until.0 + 1 - day.since.0), Ok(DAY_MILLIS * 1_000));
+        assert!(event_time("1h").expect("an age").since < event_time("30s").expect("an age").since);
+        for text in ["15", "1769860800", "1769860800123456789", "2026-01-31T12:00:00", "yesterday"] {
+            event_time(text).expect_err(text);
+        }
     }
 
     #[test]

@@ -3,33 +3,15 @@
 //! Runs on the built-in sample, plus one atomic write as large as the largest in the sample's source. Set `CAIRN_ACCEPTANCE_FILE`
 //! to use another JSON Lines file.
 
-use std::io::Write;
-use std::process::{Child, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use crate::support::import::{Import, without_origins};
+use crate::support::{Cluster, wait_for};
 
-use crate::support::{Cluster, RunResult, now, pause, read_to_end, wait_for};
-
-/// Minimum duration of the import, so that both kills happen while it is writing.
-const IMPORT_TIME: Duration = Duration::from_secs(8);
 /// Size of the large atomic write: the most files that one commit in the sample's source history changes in one directory.
 const LARGE_WRITE_EVENTS: u64 = 4_151;
-/// A leader is killed at the first stage of each pair and restarted at the second, which requires events fed after the kill.
-const KILLS: [[Stage; 2]; 2] = [
-    [Stage { fed: 0.17, stored: 0.1 }, Stage { fed: 0.3, stored: 0.2 }],
-    [Stage { fed: 0.87, stored: 0.8 }, Stage { fed: 0.97, stored: 0.9 }],
-];
+/// A leader is killed at the first fraction of all events, and restarted at the second.
+const KILLS: [[f64; 2]; 2] = [[0.1, 0.2], [0.8, 0.9]];
 /// Position of the large atomic write, as a fraction of the sample. It falls between the kills.
 const LARGE_WRITE_AFTER: f64 = 0.6;
-/// How often lines are fed to the import.
-const FEED_INTERVAL: Duration = Duration::from_millis(5);
-
-/// Fractions of all events to feed and to wait for. `fed` is higher because an atomic write is sent only once it is complete.
-struct Stage {
-    fed: f64,
-    stored: f64,
-}
 
 #[test]
 fn each_event_is_exported_once_after_killing_two_leaders_and_then_all_nodes() {
@@ -45,28 +27,17 @@ fn each_event_is_exported_once_after_killing_two_leaders_and_then_all_nodes() {
     let mut cluster = Cluster::nodes_of(&dir, &endpoints, 3);
     cluster.ready();
 
-    let allowed = Arc::new(AtomicUsize::new(0));
-    let mut import = spawn_import(&cluster, &text, allowed.clone());
-    let events = |share: f64| (share * total as f64) as u64;
-    let bytes = |share| text.split_inclusive('\n').take(events(share) as usize).map(str::len).sum();
-    for [before, without] in KILLS {
-        allowed.store(bytes(before.fed), Ordering::SeqCst);
-        wait_for_position(&cluster, &mut import, events(before.stored));
+    let mut import = Import::start(&cluster, &text);
+    for [before, without] in KILLS.map(|shares| shares.map(|share| (share * total as f64) as u64)) {
+        import.run_until(&cluster, before);
         let leader = busiest_leader(&cluster);
-        assert!(
-            import.try_wait().expect("wait for the child process").is_none(),
-            "the import still runs when a leader is killed"
-        );
-        allowed.store(bytes(without.fed), Ordering::SeqCst);
+        import.resume();
         cluster.kill_node(leader);
-        wait_for_position(&cluster, &mut import, events(without.stored));
+        import.run_until(&cluster, without);
         cluster.start_node(leader);
         cluster.ready();
     }
-    allowed.store(text.len(), Ordering::SeqCst);
-    let imported: RunResult = import.wait_with_output().expect("wait for the child process").into();
-    let imported = imported.json();
-    assert_eq!(imported["events"].as_u64(), Some(total));
+    assert_eq!(import.finish()["events"].as_u64(), Some(total));
     exported_from_every_node(&cluster, &text);
 
     cluster.kill_all();
@@ -96,49 +67,6 @@ fn with_a_large_write(sample: &str) -> String {
     all.flat_map(|line| [line, "\n"]).collect()
 }
 
-/// Spawns an import and feeds it gradually, up to `allowed` bytes.
-fn spawn_import(cluster: &Cluster, text: &str, allowed: Arc<AtomicUsize>) -> Child {
-    let mut import = cluster
-        .command(&["-o", "json", "journal", "import", "-"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("the binary runs");
-    let mut pipe = import.stdin.take().expect("a pipe");
-    let text = text.to_owned();
-    std::thread::Builder::new()
-        .spawn(move || {
-            let (started, mut sent) = (now(), 0);
-            while sent < text.len() {
-                let due = (now() - started).as_secs_f64() / IMPORT_TIME.as_secs_f64() * text.len() as f64;
-                let end = (due as usize).min(allowed.load(Ordering::SeqCst)).clamp(sent, text.len());
-                // A failed import stops reading. Its exit code reports the failure.
-                if pipe.write_all(&text.as_bytes()[sent..end]).is_err() {
-                    return;
-                }
-                sent = end;
-                pause(FEED_INTERVAL);
-            }
-        })
-        .expect("a thread");
-    import
-}
-
-/// Waits until `events` events are stored.
-fn wait_for_position(cluster: &Cluster, import: &mut Child, events: u64) {
-    wait_for(&format!("{events} events are stored"), || {
-        if let Some(ended) = import.try_wait().expect("wait for the child process") {
-            let stderr = import.stderr.take().map(read_to_end);
-            assert!(ended.success(), "the import failed: {stderr:?}");
-        }
-        let status = cluster.status()?;
-        let shards = status["shards"].as_array().expect("shards is a list");
-        let stored: u64 = shards.iter().filter_map(|shard| shard["position"].as_u64()).sum();
-        (stored >= events).then_some(())
-    });
-}
-
 fn busiest_leader(cluster: &Cluster) -> usize {
     wait_for("a leader is known", || {
         let status = cluster.status()?;
@@ -161,7 +89,7 @@ fn exported_from_every_node(cluster: &Cluster, text: &str) {
     lines.sort();
     let expected: String = lines.into_iter().flat_map(|(_, _, line)| [line, "\n"]).collect();
     for node in cluster.endpoints.split(',') {
-        let exported = cluster.run(&["journal", "export", "--from-node", node]).ok();
+        let exported = without_origins(&cluster.run(&["journal", "export", "--order", "id", "--from-node", node]).ok());
         assert!(exported == expected, "the export from {node} differs: {} bytes of {}", exported.len(), expected.len());
     }
 }

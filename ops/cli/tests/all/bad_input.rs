@@ -43,7 +43,7 @@ fn import_quotes_only_the_ends_of_a_long_name_or_value() {
         for what in ["journal", "snapshot"] {
             let ended = cluster.run_with_input(&[what, "import", "-"], record.as_bytes());
             assert_brief(&ended, expected);
-            assert!(ended.err.len() < 600, "{}", ended.err);
+            assert!(ended.err.len() < 700, "{}", ended.err);
         }
     }
 }

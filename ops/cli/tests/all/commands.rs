@@ -7,13 +7,14 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
+use crate::support::import::without_origins;
 use crate::support::{self, Cluster};
 
 fn first_lines(text: &str, count: usize) -> String {
     text.lines().take(count).flat_map(|line| [line, "\n"]).collect()
 }
 
-/// Sorts lines into export order.
+/// Sorts lines by journal.
 fn sorted(text: &str) -> String {
     let key = |line: &&str| {
         let read: serde_json::Value = serde_json::from_str(line).expect("a line is JSON");
@@ -59,8 +60,17 @@ fn events_are_appended_read_and_deleted_without_reusing_numbers() {
     assert_eq!(cluster.run(&["journal", "read", "order-1"]).ok().lines().count(), 2);
     let with_deleted = cluster.run(&["journal", "read", "order-1", "--deleted"]).ok();
     assert_eq!(with_deleted.lines().filter(|line| line.contains("DELETED")).count(), 2, "{with_deleted}");
+    cluster.run_with_input(&["snapshot", "save", "order-1", "2", "-"], b"state").ok();
     let exported = cluster.run(&["journal", "export"]);
-    assert!(exported.err.contains("1 journal(s) have deleted events") && exported.err.contains("order-1"), "{exported:?}");
+    assert!(
+        exported.err.contains("1 journal(s) have deleted events") && exported.out.contains(r#""deleted_to":2"#),
+        "{exported:?}"
+    );
+    let stored = events[2]["stored"].as_str().expect("a time");
+    for command in [&["journal", "read", "order-1"][..], &["journal", "query"], &["journal", "export"]] {
+        let count = |bound, time| cluster.run(&[command, &[bound, time]].concat()).ok().lines().count();
+        assert_eq!([count("--since", stored), count("--until", "1h")], [2, 0], "{command:?}");
+    }
     let erased = cluster.run(&["-o", "json", "journal", "delete-to", "order-1", "1", "--permanent"]).json();
     assert_eq!(erased["deleted_to"], 1, "event 2 is only logically deleted");
 
@@ -94,9 +104,7 @@ fn import_round_trips_on_every_node_and_after_moving_the_directory() {
     let to = temporary.path().join("exported.jsonl");
     let exported = cluster.run(&["-o", "json", "journal", "export", to.to_str().expect("a temporary path is text")]).json();
     assert_eq!(exported["events"].as_u64(), Some(800));
-    assert!(std::fs::read_to_string(&to).expect("it exists") == sorted(&text));
-    let by_position = cluster.run(&["journal", "export", "--order", "position"]).ok();
-    assert_eq!(sorted(&by_position), sorted(&text));
+    assert!(sorted(&without_origins(&std::fs::read_to_string(&to).expect("it exists"))) == sorted(&text));
 
     assert_eq!(cluster.stop(), 0);
     let moved = temporary.path().join("moved");
@@ -113,14 +121,17 @@ fn import_round_trips_on_every_node_and_after_moving_the_directory() {
     let first = text.lines().next().expect("there are lines").replace("README", "readme");
     let refused = cluster.run_with_input(&["journal", "import", "-"], first.as_bytes());
     assert_eq!(refused.code, 4, "a different event at an existing sequence number: {refused:?}");
+    let swapped = [1, 3, 2].map(|number| format!(r#"{{"persistence_id":"a","sequence_number":{number},"event":0}}"#)).join("\n");
+    let refused = cluster.run_with_input(&["journal", "import", "-"], swapped.as_bytes());
+    assert!(refused.code == 3 && refused.err.contains("nothing was stored"), "{refused:?}");
     exported_everywhere(&cluster, &text);
 }
 
 fn exported_everywhere(cluster: &Cluster, text: &str) {
-    assert_eq!(cluster.run(&["journal", "export"]).ok(), sorted(text));
+    assert_eq!(without_origins(&cluster.run(&["journal", "export", "--order", "id"]).ok()), sorted(text));
     for node in cluster.endpoints.split(',') {
         let exported = cluster.run(&["journal", "export", "--from-node", node]).ok();
-        assert!(exported == sorted(text), "the export from {node} differs");
+        assert!(sorted(&without_origins(&exported)) == sorted(text), "the export from {node} differs");
     }
 }
 
@@ -179,6 +190,7 @@ fn export_warns_even_if_stdout_fails_and_accepts_non_utf8_paths() {
     let cluster = Cluster::dev(&temporary.path().join("cluster"), &["--nodes", "1"]);
     cluster.run(&["journal", "append", "a", "one", "two"]).ok();
     cluster.run(&["journal", "delete-to", "a", "1"]).ok();
+    cluster.run_with_input(&["snapshot", "save", "a", "1", "-"], b"state").ok();
     let full = std::fs::File::options().write(true).open("/dev/full").expect("/dev/full exists");
     let ended = cluster.command(&["journal", "export"]).arg(temporary.path().join("events")).stdout(full).output();
     let stderr = String::from_utf8(ended.expect("the binary runs").stderr).expect("it is text");
@@ -414,7 +426,7 @@ fn sole_survivor_exports_snapshots_and_deleted_journals() {
     }
     assert_eq!(new.run(&["snapshot", "load", "order-1", "--from", "2", "--to", "2"]).ok(), "one and two");
     assert_eq!(new.run(&["-o", "json", "journal", "read", "order-1"]).json()["payload"]["text"], "three");
-    assert_eq!(new.run(&["journal", "read", "order-2", "--deleted"]).ok(), "");
+    assert_eq!(new.run(&["journal", "read", "order-2", "--deleted"]).ok().matches("DELETED").count(), 2);
     assert_eq!(new.run(&["-o", "json", "journal", "append", "order-2", "three"]).json()["first"], 3);
 }
 

@@ -53,5 +53,5 @@ fn failed_demo_exits_with_1_and_reports_the_cause() {
     let mut left: Vec<_> =
         std::fs::read_dir(temporary.path()).expect("it exists").map(|entry| entry.expect("a name").file_name()).collect();
     left.sort();
-    assert_eq!(left, ["cluster", "wrong.jsonl"], "no other files are left behind");
+    assert_eq!(left, ["wrong.jsonl"], "no files are left behind");
 }

@@ -6,6 +6,7 @@ use async_compression::tokio::bufread::GzipEncoder;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 
+use crate::support::import::without_origins;
 use crate::support::{Cluster, RunResult, cairn};
 
 const SETTINGS: &str = "
@@ -57,8 +58,9 @@ fn both_imports_read_every_form_from_a_file_and_from_standard_input() {
             let bytes = form(&records[0], &records[1]);
             std::fs::write(&file, &bytes).expect("the directory is writable");
             cluster.run_with_input(&[family, "import", from], if from == "-" { &bytes } else { &[] }).ok();
-            let exported = cluster.run(&[family, "export", "--prefix", &prefix]).ok();
-            let found: Vec<Value> = exported.lines().map(|line| serde_json::from_str(line).expect("it is JSON")).collect();
+            let exported = without_origins(&cluster.run(&[family, "export", "--prefix", &prefix]).ok());
+            let mut found: Vec<Value> = exported.lines().map(|line| serde_json::from_str(line).expect("it is JSON")).collect();
+            found.sort_by_key(|record| record["persistence_id"].to_string());
             assert_eq!(found, records);
             std::fs::write(&file, &bytes[..bytes.len() - 3]).expect("the directory is writable");
             let cut = cluster.run(&[family, "import", path]);

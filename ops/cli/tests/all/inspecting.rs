@@ -213,7 +213,7 @@ fn events_are_shown_decoded_and_exported_as_stored() {
     assert_eq!(events[2]["payload"]["decoded"], json!({"z": 1, "a": [true]}));
     assert!(text(&events[2]).starts_with("{\n  ") && [1, 3].iter().all(|at| events[*at]["payload"].get("decoded").is_none()));
 
-    let exported = site.run("journal export").ok();
+    let exported = support::import::without_origins(&site.run("journal export").ok());
     let payload = format!(r#"{{"serializer_id":0,"manifest":"","base64":"{CBOR_BASE64}"}}"#);
     let first = format!(r#"{{"persistence_id":"a","sequence_number":1,"write":1,"payload":{payload}}}"#);
     assert_eq!(exported.lines().next(), Some(first.as_str()));

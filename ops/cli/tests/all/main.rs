@@ -18,6 +18,7 @@ mod inspecting;
 mod layering;
 mod leaks;
 mod membership;
+mod migrate;
 mod moved_actors;
 mod packaging;
 mod reloading;

@@ -40,7 +40,7 @@ async fn actor_with_deleted_events_recovers_its_state_in_another_cluster() {
     deposit(&old, "trimmed", 2).await;
     old.run(&["journal", "delete-to", "emptied", "all", "--permanent"]).ok();
     let events = old.run(&["journal", "export"]).ok();
-    assert_eq!(events.lines().count(), 6, "`trimmed` lost its first four events and `emptied` lost all");
+    assert_eq!(events.matches("sequence_number").count(), 6, "`trimmed` lost its first four events and `emptied` lost all");
     new.run_with_input(&["journal", "import", "-"], events.as_bytes()).ok();
     new.run_with_input(&["snapshot", "import", "-"], old.run(&["snapshot", "export"]).ok().as_bytes()).ok();
     // The second incarnation recovers what the first one stored in the new cluster.

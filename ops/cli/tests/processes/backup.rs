@@ -13,6 +13,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::one_address::{make_leader, texts};
+use crate::support::import::Import;
 use crate::support::{Cluster, Process, RunResult, cairn, closed_address, pause, read_to_end, send, wait_for};
 use crate::{ClusterDir, create_cluster, one_thread, serialize_tests};
 
@@ -145,17 +146,14 @@ pub fn round_trip(root: &ClusterDir, archive: &Archive) {
     let mut agent = archive.start_agent(&cluster, &[]);
 
     make_leader(&cluster, 1);
-    let mut import = cluster.command(&["journal", "import", "-"]);
-    let mut import = Process(import.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("the binary runs"));
-    let mut input = import.0.stdin.take().expect("a pipe");
-    let (first, second) = SAMPLE.as_bytes().split_at(SAMPLE.len() / 2);
-    input.write_all(first).expect("the import reads");
-    wait_for("the import has begun", || (!cluster.run(&["journal", "read", "/"]).ok().is_empty()).then_some(()));
+    let dated = r#"{"persistence_id":"dated","sequence_number":1,"stored":"2001-01-01T00:00:00Z","writer":"old","event":0}"#;
+    cluster.run_with_input(&["journal", "import", "-"], dated.as_bytes()).ok();
+    let mut import = Import::start(&cluster, SAMPLE);
+    import.run_until(&cluster, 100);
     let leader = wait_for("shard 0 has a leader", || cluster.status()?["shards"][0]["leader"].as_u64()) as usize;
+    import.resume();
     cluster.kill_node(leader);
-    input.write_all(second).expect("the import reads");
-    drop(input);
-    assert!(import.0.wait().expect("the import ends").success());
+    import.finish();
     archive.wait_for_point();
     cluster.start_node(leader);
     cluster.ready();

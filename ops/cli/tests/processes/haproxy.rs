@@ -4,7 +4,6 @@
 //! cargo test --workspace --test processes -- --ignored haproxy::
 //! ```
 
-use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -12,6 +11,7 @@ use std::thread::{Builder, Scope, ScopedJoinHandle};
 
 use crate::one_address::{Proxied, Tail, make_leader, texts, use_data_commands, wait_until_healthy};
 use crate::serialize_tests;
+use crate::support::import::{Import, without_origins};
 use crate::support::{Cluster, Process, wait_for};
 
 /// Starts HAProxy in front of the first three nodes, and makes the port that replaces `bind` the only endpoint.
@@ -98,9 +98,8 @@ fn survives_killed_leaders(bind: &str) {
     let _haproxy = start_haproxy(&mut proxied, bind);
     let user = &Cluster::not_started(&proxied.cluster.dir, &proxied.cluster.endpoints, 0);
     let sample: Vec<_> = include_str!("../../data/sample.jsonl").lines().take(1_500).collect();
-    let mut import = user.command(&["journal", "import", "-"]);
-    let mut import = Process(import.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("the binary runs"));
-    let mut input = import.0.stdin.take().expect("a pipe");
+    let mut import = Import::start(user, &sample.join("\n"));
+    import.run_until(user, 1);
     let mut tail = Tail::start(user, &["test/appended"]);
 
     let states: [_; 2] = Default::default();
@@ -110,11 +109,12 @@ fn survives_killed_leaders(bind: &str) {
             user.run_with_input(&["journal", "append", "test/appended"], lines.as_bytes()).ok();
         });
         let commands = Repeated::start(scope, &states[1], |round| use_data_commands(user, &format!("test/round-{round}")));
-        for (leader, lines) in (1..=3).zip(sample.chunks(500)) {
+        for leader in 1..=3 {
             make_leader(user, leader);
             appends.wait_for_steps(1);
-            lines.iter().for_each(|line| writeln!(input, "{line}").expect("the import runs"));
+            import.resume();
             proxied.cluster.kill_node(leader);
+            import.run_until(user, 500 * leader as u64);
             appends.wait_for_steps(2);
             commands.wait_for_steps(1);
             proxied.cluster.start_node(leader);
@@ -123,15 +123,15 @@ fn survives_killed_leaders(bind: &str) {
         commands.stop();
         appends.stop()
     });
-    drop(input);
-    assert!(import.0.wait().expect("wait for the child process").success());
+    import.finish();
 
     let appended: Vec<_> = (0..batches * BATCH).map(|number| number.to_string()).collect();
     assert_eq!(texts(&user.run(&["-o", "json", "journal", "read", "test/appended"]).ok()), appended);
     let tailed = wait_for("the tail catches up", || Some(texts(&tail.printed())).filter(|all| all.last() == appended.last()));
     assert_eq!(tailed, appended);
     let exported = user.run(&["journal", "export"]).ok();
-    let (mut imported, mut sample): (Vec<_>, _) = (exported.lines().filter(|line| !line.contains("\"test/")).collect(), sample);
+    let plain = without_origins(&exported);
+    let (mut imported, mut sample): (Vec<_>, _) = (plain.lines().filter(|line| !line.contains("\"test/")).collect(), sample);
     imported.sort_unstable();
     sample.sort_unstable();
     assert!(imported == sample, "{} of {} imported events", imported.len(), sample.len());

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 
+use crate::support::import::without_origins;
 use crate::support::{Cluster, Process, RunResult, cairn, wait_for, without_settings};
 use crate::{ClusterDir, Load, serialize_tests};
 
@@ -67,6 +68,11 @@ fn released_cluster(dir: &Path) -> Cluster {
     (1..=3).for_each(|node| cluster.start_node_with(node, Build::Released.command()));
     wait_until_healthy(&cluster);
     cluster
+}
+
+/// The events as the released builds export them.
+fn events_of(cluster: &Cluster) -> String {
+    without_origins(&cluster.run(&["journal", "export", "--order", "id"]).ok())
 }
 
 fn wait_until_healthy(cluster: &Cluster) {
@@ -150,7 +156,8 @@ fn released_client_keeps_its_data_and_writes_through_a_rolling_upgrade() {
         (1..=acknowledged.load(Ordering::Relaxed)).map(|number| BASE64_STANDARD.encode(number.to_string())).collect();
     for client in [Build::Released, Build::Current] {
         for node in endpoints.split(',') {
-            let exported = client.run(&endpoints, &["journal", "export", "--from-node", node]).ok();
+            let exported =
+                without_origins(&client.run(&endpoints, &["journal", "export", "--order", "id", "--from-node", node]).ok());
             let (counter, rest): (Vec<_>, Vec<_>) = exported.lines().partition(|line| line.contains(COUNTER));
             assert!(rest.into_iter().eq(imported.lines()), "{node} has the imported events");
             let event = |line: &str| {
@@ -189,13 +196,13 @@ fn data_directories_of_every_release_open_under_their_cluster_id() {
         assert_eq!(dev.stop(), 0);
 
         let dev = Cluster::dev(&dir.cluster(), &[]);
-        assert!(dev.run(&["journal", "export"]).ok() == exported, "{release}");
+        assert!(events_of(&dev) == exported, "{release}");
         unset_shard_count(&dev);
         assert_eq!(dev.stop(), 0);
 
         let cluster = Cluster::nodes_of(&dir.cluster(), &endpoints, 3);
         assert_eq!(cluster.ready()["cluster_id"], cluster.layout()["cluster_id"], "{release}");
-        assert!(cluster.run(&["journal", "export"]).ok() == exported, "{release}");
+        assert!(events_of(&cluster) == exported, "{release}");
     }
 }
 
@@ -216,14 +223,14 @@ fn archive_of_the_released_agent_is_continued_and_restored() {
     assert_eq!(journals.sum::<u64>(), 2);
 }
 
-/// Starts a node of this build that waits to be added, with the shard count unset. Returns its peer address.
-fn joining_node(cluster: &Cluster, node: usize) -> (String, Process) {
+/// Starts a node that waits to be added, with the shard count unset. Returns its peer address.
+fn joining_node(cluster: &Cluster, node: usize, build: Build) -> (String, Process) {
     let ports = cairn_bench::free_ports(2).expect("free ports");
     let [client, peer] = [0, 1].map(|index| format!("127.0.0.1:{}", ports[index]));
     let id = &cluster.layout()["cluster_id"];
     let text = format!("node.id = {node}\ncluster.id = {id}\nlisten = {{ client = {client:?}, peer = {peer:?}, http = '' }}\n");
     std::fs::write(cluster.settings_file(node), text).expect("the directory is writable");
-    let mut joining = cairn();
+    let mut joining = build.command();
     joining.args(["node", "--join", "--config"]).arg(cluster.settings_file(node)).arg("--data-dir").arg(cluster.data_dir(node));
     (peer, Process(joining.stderr(File::create(cluster.log_file(node)).expect("a log")).spawn().expect("the binary runs")))
 }
@@ -234,7 +241,7 @@ fn released_nodes_add_a_node_of_this_build() {
     let _serial = serialize_tests();
     let dir = ClusterDir::new();
     let cluster = released_cluster(&dir.cluster());
-    let (peer, _joining) = joining_node(&cluster, 4);
+    let (peer, _joining) = joining_node(&cluster, 4, Build::Current);
     wait_for("it is added", || (Build::Released.run(&cluster.endpoints, &["cluster", "add", &peer]).code == 0).then_some(()));
     wait_until_healthy(&cluster);
     assert_eq!(cluster.ready()["nodes"][3]["version"], Build::Current.version());
@@ -250,15 +257,44 @@ fn upgraded_cluster_keeps_two_shards_when_it_adds_a_node_and_replaces_one() {
     let imported = Build::Released.run(&cluster.endpoints, &["journal", "export"]).ok();
     roll(&mut cluster, Build::Current, || {});
 
-    let (peer, _added) = joining_node(&cluster, 4);
+    let (peer, _added) = joining_node(&cluster, 4, Build::Current);
     wait_for("it is added", || (cluster.run(&["cluster", "add", &peer]).code == 0).then_some(()));
     cluster.kill_node(1);
-    let (peer, _replacement) = joining_node(&cluster, 5);
+    let (peer, _replacement) = joining_node(&cluster, 5, Build::Current);
     wait_for("it is replaced", || (cluster.run(&["cluster", "replace", "1", &peer]).code == 0).then_some(()));
 
     cluster.endpoints = cluster.endpoints.split_once(',').expect("three endpoints").1.to_owned();
     wait_until_healthy(&cluster);
     let voters = || Some(cluster.status()?["shards"].as_array()?.iter().map(|shard| shard["voters"].clone()).collect::<Vec<_>>());
     assert_eq!(wait_for("the status", voters), vec![serde_json::json!([2, 3, 4, 5]); 2]);
-    assert!(cluster.run(&["journal", "export"]).ok() == imported, "the events are intact");
+    assert!(events_of(&cluster) == imported, "the events are intact");
+}
+
+#[test]
+#[ignore = "needs the released binary: run `just compat`"]
+fn released_node_can_replace_an_upgraded_one_until_the_first_new_command() {
+    let _serial = serialize_tests();
+    let dir = ClusterDir::new();
+    let mut cluster = released_cluster(&dir.cluster());
+    let import = |cluster: &Cluster| {
+        let line = br#"{"persistence_id":"dated","sequence_number":1,"stored":"2001-01-01T00:00:00Z","event":0}"#;
+        cluster.run_with_input(&["journal", "import", "-"], line)
+    };
+    let assert_refused = |result: RunResult| assert!(result.code != 0 && result.err.contains("upgrade"), "{result:?}");
+    assert_refused(import(&cluster));
+    roll(&mut cluster, Build::Current, || {});
+    cluster.run(&["journal", "import", SAMPLE]).ok();
+
+    cluster.kill_node(1);
+    cluster.endpoints = cluster.endpoints.split_once(',').expect("three endpoints").1.to_owned();
+    let (peer, released) = joining_node(&cluster, 4, Build::Released);
+    wait_for("it is replaced", || (cluster.run(&["cluster", "replace", "1", &peer]).code == 0).then_some(()));
+    wait_until_healthy(&cluster);
+    assert_refused(import(&cluster));
+
+    wait_for("it is removed", || (cluster.run(&["cluster", "remove", "4"]).code == 0).then_some(()));
+    drop(released);
+    import(&cluster).ok();
+    let (peer, _released) = joining_node(&cluster, 5, Build::Released);
+    assert_refused(wait_for("it responds", || Some(cluster.run(&["cluster", "add", &peer])).filter(|added| added.code != 5)));
 }

@@ -1,4 +1,4 @@
-//! Periodic probes: whether a member responds, and what its wall clock reads.
+//! Periodic probes: whether a member responds, what its wall clock reads, and which state machine version it has.
 //!
 //! They use a connection of their own, so they neither wait behind replication nor start the backoff of the link that Raft uses.
 
@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::clock::ClockReport;
-use super::{Peers, client_over, with_cause};
+use super::{Peers, client_over, version_in, with_cause};
 use crate::identity::{NodeInfo, Party};
 use crate::proto;
 use crate::transport::wire::{missing, take_node};
@@ -42,7 +42,8 @@ impl Pinger {
         if result.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
             self.connection = None;
         }
-        result
+        self.peers.observe_version(member, result.as_ref().ok().map(|(_, version)| *version));
+        result.map(|(clock, _)| clock)
     }
 
     fn channel(&mut self, address: &str) -> Result<Channel, Status> {
@@ -54,12 +55,12 @@ impl Pinger {
         Ok(channel)
     }
 
-    async fn send_probe(&self, channel: Channel, member: &NodeInfo) -> Result<Timestamp, Status> {
+    async fn send_probe(&self, channel: Channel, member: &NodeInfo) -> Result<(Timestamp, u16), Status> {
         // Names no recipient, because a node's bootstrap depends on how it is addressed.
         let request = self.peers.request(proto::HelloRequest::default(), None);
         let sent = Instant::now();
         let reply = client_over(channel).hello(request).await.map_err(with_cause)?.into_inner();
-        let found = take_node(reply.node)?;
+        let (version, found) = (version_in(&reply), take_node(reply.node)?);
         if found.node_id != member.node_id {
             return Err(Status::permission_denied(format!("the address belongs to node {}", found.node_id)));
         }
@@ -67,6 +68,6 @@ impl Pinger {
             return Err(Status::permission_denied("the address belongs to a node with this id but another data directory"));
         }
         self.peers.observe_clock(member, ClockReport::take(reply.clock_micros, reply.confirmed_micros), sent);
-        reply.clock_micros.map(Timestamp).ok_or_else(|| missing("clock"))
+        reply.clock_micros.map(|micros| (Timestamp(micros), version)).ok_or_else(|| missing("clock"))
     }
 }

@@ -39,7 +39,7 @@ pub(crate) fn encode_batch(header: &[u8], batch: &Batch) -> Bytes {
     let length: usize = batch.commands.iter().map(command_len).sum();
     let mut bytes = Vec::with_capacity(header.len() + HEADER_BYTES_MAX + length);
     bytes.extend_from_slice(header);
-    bytes.extend_from_slice(&STATE_MACHINE_VERSION.to_le_bytes());
+    bytes.extend_from_slice(&batch.version().to_le_bytes());
     bytes.extend_from_slice(&batch.moment.0.to_le_bytes());
     varint(&mut bytes, batch.commands.len() as u64);
     for command in &batch.commands {
@@ -80,7 +80,7 @@ pub(crate) fn decode_batch(bytes: &Bytes) -> Result<Batch, DecodeError> {
         }
     }
     reader.end()?;
-    Ok(Batch { moment, commands })
+    Some(Batch { moment, commands }).filter(|batch| batch.version() == found).ok_or_else(|| reader.malformed())
 }
 
 fn kind(command: &Command) -> u8 {

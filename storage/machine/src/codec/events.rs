@@ -2,7 +2,7 @@
 //!
 //! The body starts with one byte of flags that summarize all events. Each event then has its sequence number as a delta from the
 //! previous one (0 for the first), its own flags, its serializer id, its payload, and the optional fields that its flags
-//! announce. Absent fields take no space.
+//! announce. Absent fields take no space. In an import with origins, each event ends with its optional time and writer.
 
 use std::borrow::Borrow;
 use std::iter::FusedIterator;
@@ -11,13 +11,16 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 
 use super::DecodeError;
-use super::wire::{BufferedSink, Length, Reader, Sink, bytes_field, signed, varint};
+use super::wire::{BufferedSink, Length, Reader, Sink, bytes_field, option, signed, varint};
 use crate::event::{Event, Payload};
-use crate::ids::{Position, SequenceNumber};
+use crate::ids::{Position, SequenceNumber, Timestamp, WriterId};
 use crate::limits::TAGS_MAX;
+use crate::origin::{Origin, TimeRange};
 
 const ANY_TAGS: u8 = 1;
 const ANY_METADATA: u8 = 1 << 1;
+/// Since state machine version 2.
+const ORIGINS: u8 = 1 << 2;
 
 const HAS_MANIFEST: u8 = 1;
 const HAS_ADAPTER_MANIFEST: u8 = 1 << 1;
@@ -54,19 +57,21 @@ impl Bodies {
         Self { block: BytesMut::new(), expected_bytes: bytes }
     }
 
-    /// Encodes events with strictly increasing sequence numbers. Fails with the encoded size if that exceeds `bytes_max`.
-    pub(crate) fn encode(&mut self, events: &[Event], bytes_max: usize) -> Result<Bytes, usize> {
+    /// Encodes events with strictly increasing sequence numbers, with an origin each or none. Fails with the encoded size if that
+    /// exceeds `bytes_max`. Origins do not count, so that the largest write can be imported with them.
+    pub(crate) fn encode(&mut self, events: &[Event], origins: &[Origin], bytes_max: usize) -> Result<Bytes, usize> {
         let mut length = Length::default();
-        put_events(&mut length, events);
-        let Length(bytes) = length;
-        if bytes > bytes_max {
-            return Err(bytes);
+        put_events(&mut length, events, &[]);
+        if length.0 > bytes_max {
+            return Err(length.0);
         }
+        origins.iter().for_each(|origin| put_origin(&mut length, origin));
+        let Length(bytes) = length;
         if self.block.capacity() < bytes {
             self.block = BytesMut::with_capacity(bytes.max(self.expected_bytes.min(Self::BLOCK_BYTES_MAX)));
         }
         self.expected_bytes = self.expected_bytes.saturating_sub(bytes);
-        put_events(&mut BufferedSink::new(&mut self.block), events);
+        put_events(&mut BufferedSink::new(&mut self.block), events, origins);
         // Splitting would allocate a reference count, which a body that fills its block does not need.
         let body = if self.block.capacity() == bytes { std::mem::take(&mut self.block) } else { self.block.split() };
         Ok(body.freeze())
@@ -78,19 +83,32 @@ pub(crate) fn has_tags(body: &Bytes) -> bool {
     body.first().is_some_and(|flags| flags & ANY_TAGS != 0)
 }
 
-fn put_events(sink: &mut impl Sink, events: &[Event]) {
-    let mut flags = 0;
+/// Whether the events of this body have origins.
+pub(crate) fn has_origins(body: &Bytes) -> bool {
+    body.first().is_some_and(|flags| flags & ORIGINS != 0)
+}
+
+fn put_events(sink: &mut impl Sink, events: &[Event], origins: &[Origin]) {
+    let mut flags = if origins.is_empty() { 0 } else { ORIGINS };
     for event in events {
         flags |= if event.tags.is_empty() { 0 } else { ANY_TAGS };
         flags |= if event.metadata.is_none() { 0 } else { ANY_METADATA };
     }
     sink.put_byte(flags);
     let mut previous = events.first().map_or(0, |event| event.sequence_number.0);
-    for event in events {
+    for (index, event) in events.iter().enumerate() {
         varint(sink, event.sequence_number.0 - previous);
         previous = event.sequence_number.0;
         put_event(sink, event);
+        if let Some(origin) = origins.get(index) {
+            put_origin(sink, origin);
+        }
     }
+}
+
+fn put_origin(sink: &mut impl Sink, origin: &Origin) {
+    option(sink, origin.timestamp, |sink, time| signed(sink, time.0));
+    option(sink, origin.writer.as_ref(), |sink, writer| bytes_field(sink, writer.as_bytes()));
 }
 
 fn put_event(sink: &mut impl Sink, event: &Event) {
@@ -175,6 +193,10 @@ impl<Body: Borrow<Bytes>> Events<Body> {
         Ok(skipped)
     }
 
+    pub(crate) fn is_at_end(&self) -> bool {
+        self.left == 0
+    }
+
     fn cursor(&self) -> Cursor {
         Cursor { at: self.at, previous: self.previous, left: self.left, started: self.started }
     }
@@ -192,11 +214,16 @@ impl<Body: Borrow<Bytes>> Events<Body> {
         let is_first = !self.started;
         if is_first {
             self.flags = reader.byte()?;
-            if self.flags & !(ANY_TAGS | ANY_METADATA) != 0 {
+            if self.flags & !(ANY_TAGS | ANY_METADATA | ORIGINS) != 0 {
                 return Err(reader.malformed());
             }
         }
-        let raw = RawEvent::read(&mut reader, self.previous, is_first)?;
+        let mut raw = RawEvent::read(&mut reader, self.previous, is_first)?;
+        if self.flags & ORIGINS != 0 {
+            raw.origin = Some(reader.position());
+            reader.option(Reader::signed)?;
+            reader.option(Reader::bytes_range)?;
+        }
         if self.left == 1 {
             reader.end()?;
         }
@@ -234,10 +261,44 @@ impl<Body: Borrow<Bytes>> Events<Body> {
         Ok(count)
     }
 
+    /// Decodes the origin at offset `at`.
+    fn origin(&self, at: usize) -> Result<Origin, DecodeError> {
+        let mut reader = Reader::at(self.body.borrow(), at, WHAT);
+        let timestamp = reader.option(Reader::signed)?.map(Timestamp);
+        Ok(Origin { timestamp, writer: reader.option(Reader::writer)? })
+    }
+
+    /// The origins of the remaining events, if they have any.
+    pub(crate) fn origins(mut self) -> Result<Vec<Origin>, DecodeError> {
+        let mut origins = Vec::new();
+        while self.left > 0
+            && let Some(at) = self.raw()?.origin
+        {
+            origins.push(self.origin(at)?);
+        }
+        Ok(origins)
+    }
+
+    /// The range of the remaining events' times. `stored` stands for those without an original time.
+    pub(crate) fn times(mut self, stored: Timestamp) -> Result<TimeRange, DecodeError> {
+        if !has_origins(self.body.borrow()) {
+            return Ok(TimeRange::at(stored));
+        }
+        let mut times = TimeRange::EMPTY;
+        while self.left > 0
+            && let Some(at) = self.raw()?.origin
+        {
+            let original = Reader::at(self.body.borrow(), at, WHAT).option(Reader::signed)?;
+            times = times.including(TimeRange::at(original.map_or(stored, Timestamp)));
+        }
+        Ok(times)
+    }
+
     /// Validates the remaining events without building them. Fails exactly when decoding them would.
     pub(crate) fn check(mut self) -> Result<(), DecodeError> {
         while self.left > 0 {
-            let RawEvent { payload, adapter_manifest, metadata, tags, .. } = self.raw()?;
+            let RawEvent { payload, adapter_manifest, metadata, tags, origin, .. } = self.raw()?;
+            origin.map(|at| self.origin(at)).transpose()?;
             for range in [payload.manifest, adapter_manifest, metadata.map_or(0..0, |metadata| metadata.manifest)] {
                 let bytes = &self.body.borrow()[range];
                 if !bytes.is_ascii() {
@@ -268,13 +329,28 @@ impl<Body: Borrow<Bytes>> Events<Body> {
         Ok(())
     }
 
-    /// Decodes the next event into `event`, reusing its string buffers. Returns false if none remains.
+    /// Decodes the next event into `event`, reusing its string buffers. Returns false if none remains. An original time or writer
+    /// replaces the given one.
     #[inline]
-    pub(crate) fn next_into(&mut self, event: &mut Event) -> Result<bool, DecodeError> {
+    pub(crate) fn next_into(
+        &mut self,
+        event: &mut Event,
+        time: &mut Timestamp,
+        writer: &mut WriterId,
+    ) -> Result<bool, DecodeError> {
         if self.left == 0 {
             return Ok(false);
         }
-        let read = self.raw().and_then(|raw| self.fill(event, &raw));
+        let read = self.raw().and_then(|raw| {
+            if let Some(at) = raw.origin {
+                let origin = self.origin(at)?;
+                *time = origin.timestamp.unwrap_or(*time);
+                if let Some(original) = origin.writer {
+                    *writer = original;
+                }
+            }
+            self.fill(event, &raw)
+        });
         read.map(|()| true).inspect_err(|_| self.left = 0)
     }
 
@@ -316,8 +392,8 @@ impl Iterator for Events {
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        let mut event = Event::default();
-        self.next_into(&mut event).map(|found| found.then_some(event)).transpose()
+        let (mut event, mut time, mut writer) = Default::default();
+        self.next_into(&mut event, &mut time, &mut writer).map(|found| found.then_some(event)).transpose()
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -347,6 +423,8 @@ struct RawEvent {
     metadata: Option<RawPayload>,
     /// The offset of the tag list.
     tags: Option<usize>,
+    /// The offset of the origin.
+    origin: Option<usize>,
 }
 
 struct RawPayload {
@@ -394,7 +472,7 @@ impl RawEvent {
         } else {
             None
         };
-        Ok(Self { sequence_number, payload, adapter_manifest, metadata, tags })
+        Ok(Self { sequence_number, payload, adapter_manifest, metadata, tags, origin: None })
     }
 }
 

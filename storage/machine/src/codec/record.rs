@@ -1,6 +1,6 @@
 //! The records kept in the state store and in checkpoints: heads, atomic writes, snapshots and the shard state.
 //!
-//! Each record starts with [`FORMAT_VERSION`] and has no trailing bytes.
+//! Each record starts with its format version and has no trailing bytes.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,15 @@ use bytes::Bytes;
 use super::batch::{save_id, span};
 use super::wire::{Reader, Sink, bytes_field, option, signed, varint};
 use super::{DecodeError, FORMAT_VERSION};
+use crate::batch::STATE_MACHINE_VERSION;
 use crate::change::{FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
 use crate::event::Payload;
 use crate::ids::{JournalId, Position, SaveId, SaveNumber, Timestamp, WriterEpoch};
 use crate::newest::Newest;
+
+/// The format of a shard state that starts with its state machine version. A shard at version 1 keeps [`FORMAT_VERSION`], so that
+/// older releases can read it until then.
+const VERSIONED_STATE_FORMAT: u8 = 2;
 
 impl Head {
     /// Appends the record to `out`.
@@ -176,7 +181,12 @@ impl Upload {
 impl ShardState {
     /// Appends the record to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.push(FORMAT_VERSION);
+        if self.version == 1 {
+            out.push(FORMAT_VERSION);
+        } else {
+            out.push(VERSIONED_STATE_FORMAT);
+            out.put(&self.version.to_le_bytes());
+        }
         varint(out, self.next_journal.0);
         varint(out, self.next_position.0);
         out.extend_from_slice(&self.chain.to_le_bytes());
@@ -190,9 +200,16 @@ impl ShardState {
     /// Decodes a record.
     ///
     /// # Errors
-    /// [`DecodeError::UnknownFormat`] or [`DecodeError::Malformed`].
+    /// Any [`DecodeError`].
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        decode_record(bytes, "shard state", |reader| {
+        decode_up_to(VERSIONED_STATE_FORMAT, bytes, "shard state", |reader| {
+            let version = if bytes[0] == FORMAT_VERSION { 1 } else { u16::from_le_bytes(reader.fixed()?) };
+            if version > STATE_MACHINE_VERSION {
+                return Err(DecodeError::UnknownStateMachine { found: version, known: STATE_MACHINE_VERSION });
+            }
+            if bytes[0] != FORMAT_VERSION && version < 2 {
+                return Err(reader.malformed());
+            }
             let next_journal = JournalId(reader.varint()?);
             let next_position = Position(reader.varint()?);
             let chain = u128::from_le_bytes(reader.fixed()?);
@@ -206,7 +223,7 @@ impl ShardState {
                 previous = Some(save_id);
                 uploads.insert(save_id, upload(reader)?);
             }
-            Ok(Self { next_journal, next_position, uploads, chain })
+            Ok(Self { next_journal, next_position, uploads, chain, version })
         })
     }
 }
@@ -285,10 +302,20 @@ fn decode_record<T>(
     what: &'static str,
     read: impl FnOnce(&mut Reader<'_>) -> Result<T, DecodeError>,
 ) -> Result<T, DecodeError> {
+    decode_up_to(FORMAT_VERSION, bytes, what, read)
+}
+
+/// Like [`decode_record`], for a record whose newest format is `known`.
+fn decode_up_to<T>(
+    known: u8,
+    bytes: &Bytes,
+    what: &'static str,
+    read: impl FnOnce(&mut Reader<'_>) -> Result<T, DecodeError>,
+) -> Result<T, DecodeError> {
     let mut reader = Reader::new(bytes, what);
     let found = reader.byte()?;
-    if found != FORMAT_VERSION {
-        return Err(DecodeError::UnknownFormat { what, found, known: FORMAT_VERSION });
+    if !(FORMAT_VERSION..=known).contains(&found) {
+        return Err(DecodeError::UnknownFormat { what, found, known });
     }
     let value = read(&mut reader)?;
     reader.end()?;

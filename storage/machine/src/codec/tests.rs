@@ -213,11 +213,9 @@ fn upload() -> impl Strategy<Value = Upload> {
 
 fn shard_state() -> impl Strategy<Value = ShardState> {
     let uploads = proptest::collection::btree_map(save_id(), upload(), 0..4);
-    (any_u64(), any_u64(), uploads, any::<u128>()).prop_map(|(next_journal, next_position, uploads, chain)| ShardState {
-        next_journal: JournalId(next_journal),
-        next_position: Position(next_position),
-        uploads,
-        chain,
+    let version = 1..=STATE_MACHINE_VERSION;
+    (any_u64(), any_u64(), uploads, any::<u128>(), version).prop_map(|(next_journal, next_position, uploads, chain, version)| {
+        ShardState { version, next_journal: JournalId(next_journal), next_position: Position(next_position), uploads, chain }
     })
 }
 
@@ -263,8 +261,8 @@ fn check_record<T: PartialEq + std::fmt::Debug>(
     longer.push(0);
     assert!(decode(&Bytes::from(longer)).is_err(), "one byte more");
     let mut newer = bytes.to_vec();
-    newer[0] = FORMAT_VERSION + 1;
-    assert!(matches!(decode(&Bytes::from(newer)), Err(DecodeError::UnknownFormat { found: 2, known: 1, .. })));
+    newer[0] = FORMAT_VERSION + 2;
+    assert!(matches!(decode(&Bytes::from(newer)), Err(DecodeError::UnknownFormat { found: 3, .. })));
 }
 
 fn put_fields(sink: &mut impl Sink, fields: &[(Bytes, u64)]) {

@@ -185,6 +185,10 @@ fn put_change(out: &mut impl Sink, change: &Change, head: Option<&Head>) {
             out.put_byte(7);
             put_save_id(out, *save_id);
         }
+        Change::RaiseVersion(version) => {
+            out.put_byte(8);
+            varint(out, u64::from(*version));
+        }
     }
 }
 

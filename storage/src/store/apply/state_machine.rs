@@ -1,6 +1,6 @@
 //! The state machine as an injectable component, so that tests can substitute a faulty one and check that it is caught.
 
-use cairn_machine::{Buffers, Command, Decision, Timestamp};
+use cairn_machine::{Buffers, Command, Decision, STATE_MACHINE_VERSION, Timestamp};
 
 use crate::store::{ApplyView, StoreError};
 
@@ -24,6 +24,11 @@ pub trait StateMachine: Send + Sync + 'static {
         _: &mut Buffers,
     ) -> Result<Decision, StoreError> {
         self.decide(view, command, moment)
+    }
+
+    /// The newest version whose commands it decides. The node reports it to the other members.
+    fn version(&self) -> u16 {
+        STATE_MACHINE_VERSION
     }
 }
 

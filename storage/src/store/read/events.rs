@@ -359,7 +359,8 @@ impl<Events: ReplaySink> Page<Events> {
     /// Whether `write` could be passed through raw by a page with capacity for `events_max` more events.
     fn fits_raw(&self, write: &StoredWrite, events_max: usize) -> bool {
         let is_requested = write.first >= self.start && write.last <= self.end && write.first > self.watermarks.deleted_to;
-        is_requested && write.count as usize <= events_max && write.body.len() <= self.replay.bytes_max
+        // Older clients cannot decode origins.
+        is_requested && !write.has_origins() && write.count as usize <= events_max && write.body.len() <= self.replay.bytes_max
     }
 
     /// Whether to end a page of raw writes before `write`. Splitting it would force both halves to be decoded, whereas the next

@@ -15,7 +15,7 @@ mod page;
 
 use std::sync::Arc;
 
-use cairn_machine::{PersistenceId, Position, StoredEvent};
+use cairn_machine::{PersistenceId, Position, StoredEvent, TimeRange};
 
 use super::queue::Size;
 use crate::store::{Inner, ShardStore, StoreError};
@@ -45,6 +45,8 @@ pub struct PositionsRead {
     pub include_deleted: bool,
     /// An inclusive range of slices to return events from, or `None` for all. For other journals only the persistence id is read.
     pub slices: Option<(u16, u16)>,
+    /// The times of the events to return.
+    pub times: TimeRange,
 }
 
 impl PositionsRead {
@@ -56,6 +58,7 @@ impl PositionsRead {
         bytes_max: usize::MAX,
         include_deleted: false,
         slices: None,
+        times: TimeRange::ALL,
     };
 }
 
@@ -142,8 +145,11 @@ impl ShardStore {
         &self,
         tag: Option<&str>,
         prefix: &str,
-        read: PositionsRead,
+        mut read: PositionsRead,
     ) -> Result<PositionsPage<Events>, StoreError> {
+        if read.times != TimeRange::ALL {
+            read.from = self.skip_to_times(read.from, read.times).min(Position(read.to.0.saturating_add(1))).max(read.from);
+        }
         if let Some(page) =
             self.inner.read_newest(Index::of(tag), prefix, read).map_err(|error| self.inner.record_error(error))?
         {

@@ -15,6 +15,7 @@ use crate::memory_engine::{MemoryDisk, MemoryEngine};
 use crate::store::{Generation, make_current};
 
 const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/tables-v1.txt");
+const TIME_FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/time-index-v1.txt");
 /// A fjall database with one file per line: its path, then its bytes, or its length if it is all zeros.
 const DATABASE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/database-v1.txt");
 
@@ -51,10 +52,12 @@ async fn version_1_rows_are_readable_and_match_current_encoding() {
     harness.flush().await;
     let keyspace = harness.store().inner.keyspace();
     let all = Scan::ascending(&[], &[u8::MAX], usize::MAX, usize::MAX);
-    let rows = keyspace.scan(all).expect("scans");
+    let mut rows = keyspace.scan(all).expect("scans");
     for family in Family::ALL.into_iter().filter(|family| *family != Family::Removal) {
         assert!(rows.iter().any(|(key, _)| Family::of(key) == Some(family)), "the fixture has rows of {family:?}");
     }
+    let of_times = rows.extract_if(.., |(key, _)| Family::of(key) == Some(Family::Time));
+    compare(TIME_FIXTURE, &Vec::from_iter(of_times.map(|(key, value)| vec![key, value])));
     let made: Vec<Vec<Bytes>> = rows.into_iter().map(|(key, value)| vec![key, value]).collect();
 
     let kept = compare(FIXTURE, &made);

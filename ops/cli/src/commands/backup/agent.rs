@@ -14,12 +14,12 @@ use uuid::Uuid;
 
 use crate::client::cluster::connect_with_log_filter;
 use crate::commands::backup::{Destination, PointView, metrics};
-use crate::commands::journal::time;
 use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
 use crate::output::{Format, Item, eprint_line};
 use crate::process::signals;
 use crate::progress;
+use crate::text::times::time;
 use crate::text::values;
 
 /// Each restore point pauses writes briefly.

@@ -231,22 +231,15 @@ async fn victim(cluster: &mut LocalCluster) -> anyhow::Result<(u64, Vec<ShardId>
 
 #[cfg(test)]
 mod tests {
-    use cairn_machine::{AtomicWrite, Event, Payload, PersistenceId, SequenceNumber, WriteReply};
+    use cairn_client::Write;
+    use cairn_machine::{PersistenceId, SequenceNumber, WriteReply, WriterId};
 
     use super::*;
-    use crate::jsonl::import::{InputWrite, Observer};
+    use crate::import::Observer;
 
-    fn write(number: usize) -> Vec<InputWrite> {
-        let event = Event {
-            sequence_number: SequenceNumber(1),
-            payload: Payload::default(),
-            adapter_manifest: String::new(),
-            metadata: None,
-            tags: Vec::new(),
-        };
-        let atomic_write = AtomicWrite::new(std::slice::from_ref(&event)).expect("is valid");
+    fn write(number: usize) -> Write {
         let persistence_id = PersistenceId::new(format!("account-{number}")).expect("is valid");
-        vec![InputWrite { persistence_id, line: 1, events: vec![event], atomic_write }]
+        Write { persistence_id, writer: WriterId::default(), epoch: None, after: None, atomic_writes: Vec::new() }
     }
 
     #[tokio::test]
@@ -261,7 +254,7 @@ mod tests {
                     record.sent(&write(number));
                 }
                 for number in 0..acknowledged {
-                    Observer::acknowledged(&record, write(number), &reply);
+                    Observer::acknowledged(&record, &write(number), &reply);
                 }
                 tokio::task::yield_now().await;
             }

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use cairn_client::Write;
 use cairn_machine::{Event, PersistenceId, SequenceNumber, ShardId, Slice, Timestamp, WriteOutcome, WriteReply};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
-use crate::jsonl::import::{InputWrite, Observer};
+use crate::import::Observer;
 
 /// An acknowledged event, as it must be read back.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +61,11 @@ impl Record {
     /// Adds permits for `writes` more atomic writes.
     pub fn add_permits(&self, writes: usize) {
         self.permits.add_permits(writes);
+    }
+
+    /// Waits until the next atomic write may be read.
+    pub async fn ready(&self) {
+        self.permits.acquire().await.expect("the semaphore is never closed").forget();
     }
 
     /// Number of unused permits.
@@ -142,30 +148,10 @@ impl Record {
     fn shard_of(&self, persistence_id: &PersistenceId) -> usize {
         usize::from(Slice::of(persistence_id).shard(self.shards).0)
     }
-
-    /// Records the completion of one request.
-    fn complete(&self, state: &mut State, writes: &[InputWrite], acknowledged: bool) {
-        let Some(write) = writes.first() else { return };
-        let now = Instant::now();
-        let watch = &mut state.shards[self.shard_of(&write.persistence_id)];
-        watch.in_flight -= 1;
-        if acknowledged {
-            watch.acknowledged += 1;
-            if let Some(since) = watch.waiting_since {
-                watch.gap_longest = watch.gap_longest.max(now - since);
-            }
-            watch.waiting_since = (watch.in_flight > 0).then_some(now);
-        }
-    }
 }
 
 impl Observer for Record {
-    async fn ready(&self) {
-        self.permits.acquire().await.expect("the semaphore is never closed").forget();
-    }
-
-    fn sent(&self, writes: &[InputWrite]) {
-        let Some(write) = writes.first() else { return };
+    fn sent(&self, write: &Write) {
         let mut state = self.state();
         let watch = &mut state.shards[self.shard_of(&write.persistence_id)];
         watch.in_flight += 1;
@@ -174,28 +160,26 @@ impl Observer for Record {
         self.changed.notify_waiters();
     }
 
-    fn acknowledged(&self, writes: Vec<InputWrite>, reply: &WriteReply) {
-        let mut state = self.state();
-        self.complete(&mut state, &writes, true);
-        for (write, outcome) in writes.into_iter().zip(&reply.outcomes) {
+    fn acknowledged(&self, write: &Write, reply: &WriteReply) {
+        let (mut state, now) = (self.state(), Instant::now());
+        let watch = &mut state.shards[self.shard_of(&write.persistence_id)];
+        watch.in_flight -= 1;
+        watch.acknowledged += 1;
+        if let Some(since) = watch.waiting_since {
+            watch.gap_longest = watch.gap_longest.max(now - since);
+        }
+        watch.waiting_since = (watch.in_flight > 0).then_some(now);
+        for (events, outcome) in write.atomic_writes.iter().zip(&reply.outcomes) {
             let WriteOutcome::Stored { position, timestamp, .. } = outcome else { continue };
-            let write_first = write.atomic_write.first();
-            state.events += write.events.len() as u64;
-            let journal = state.journals.entry(write.persistence_id).or_default();
-            journal.extend(write.events.into_iter().enumerate().map(|(ordinal, event)| Acknowledged {
-                event,
-                write_first,
+            state.events += events.len() as u64;
+            let journal = state.journals.entry(write.persistence_id.clone()).or_default();
+            journal.extend(events.iter().enumerate().map(|(ordinal, event)| Acknowledged {
+                event: event.clone(),
+                write_first: events[0].sequence_number,
                 position: position.0 + ordinal as u64,
                 timestamp: *timestamp,
             }));
         }
-        drop(state);
-        self.changed.notify_waiters();
-    }
-
-    fn failed(&self, writes: &[InputWrite]) {
-        let mut state = self.state();
-        self.complete(&mut state, writes, false);
         drop(state);
         self.changed.notify_waiters();
     }

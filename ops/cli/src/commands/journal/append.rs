@@ -19,7 +19,7 @@ use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
 use crate::text::values;
 
-use super::view::time;
+use crate::text::times::time;
 use input::Limit;
 
 /// Advice for an unknown outcome: a non-atomic append may have stored only some events.

@@ -1,36 +1,70 @@
 //! `cairn journal import` and `export`.
 
-use std::cell::Cell;
-use std::path::Path;
+use std::path::PathBuf;
 
-use anyhow::{Context, anyhow};
-use cairn_machine::{PersistenceId, WriteReply};
+use anyhow::anyhow;
+use cairn_machine::PersistenceId;
+use cairn_node::internals::{Clock, SystemClock};
+use clap::Args;
 use indicatif::ProgressBar;
 use serde::Serialize;
 
 use super::FromNode;
-use crate::atomic_file::{self, OutputFile};
+use crate::atomic_file;
 use crate::client::cluster::connect_for_upload;
-use crate::client::source::Source;
 use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
-use crate::jsonl::export::{DeletionCounts, Holes, Order, export};
-use crate::jsonl::import::{ImportLimits, Imported, InputWrite, InputWrites, Observer, import};
-use crate::jsonl::{input_file, output_file};
+use crate::import::{ImportSettings, Imported, Observer, import};
+use crate::jsonl::export::{Order, Selection, export};
+use crate::jsonl::input::Inputs;
+use crate::jsonl::input_file::{self, InputFile};
+use crate::jsonl::output_file;
 use crate::output::eprint_line;
-use crate::progress;
+use crate::text::times::EventTimes;
 
-/// Maximum number of atomic writes per request.
-const WRITES_PER_REQUEST_MAX: usize = 64;
-/// Maximum number of atomic writes read ahead.
-const WRITES_AHEAD_MAX: usize = 8_192;
+/// Arguments of `cairn journal import`.
+#[derive(Debug, Args)]
+pub struct ImportArguments {
+    /// Input file, or `-` for standard input.
+    file: PathBuf,
+    /// Continue journals that have other events.
+    #[arg(long)]
+    append: bool,
+    /// Ignore the file's times and writers.
+    #[arg(long)]
+    without_origins: bool,
+    /// Maximum concurrent requests.
+    #[arg(long, value_name = "N", default_value_t = 1024, value_parser = clap::value_parser!(u16).range(1..))]
+    in_flight: u16,
+}
+
+/// Arguments of `cairn journal export`.
+#[derive(Debug, Args)]
+pub struct ExportArguments {
+    /// Output file, or `-` for standard output.
+    #[arg(default_value = "-")]
+    file: PathBuf,
+    /// Only persistence ids with this prefix.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    prefix: String,
+    #[command(flatten)]
+    times: EventTimes,
+    /// position (default), or id (with --local).
+    #[arg(long, value_enum, hide_possible_values = true)]
+    order: Option<Order>,
+    #[command(flatten)]
+    from: FromNode,
+}
 
 #[derive(Serialize)]
 struct ImportedView {
+    /// Stored or already present.
     events: u64,
+    #[serde(flatten)]
+    totals: Imported,
+    /// These two describe the input.
     atomic_writes: u64,
     journals_with_gaps: u64,
-    out_of_order: u64,
 }
 
 #[derive(Serialize)]
@@ -39,151 +73,77 @@ struct ExportedView {
     file: String,
 }
 
-/// Import observer that shows progress and does not limit the rate.
-struct Bar {
-    bar: ProgressBar,
-    events: Cell<u64>,
-}
-
-impl Bar {
-    fn new(bar: ProgressBar) -> Self {
-        Self { bar, events: Cell::new(0) }
-    }
-}
-
-impl Observer for Bar {
-    async fn ready(&self) {}
-
-    fn sent(&self, _: &[InputWrite]) {}
-
-    fn acknowledged(&self, writes: Vec<InputWrite>, _: &WriteReply) {
-        let events = self.events.get() + writes.iter().map(|write| write.events.len() as u64).sum::<u64>();
-        self.events.set(events);
-        self.bar.set_message(format!("{events} events"));
+impl Observer for ProgressBar {
+    fn progressed(&self, totals: &Imported) {
+        self.set_message(format!("{} events stored", totals.stored));
     }
 
-    fn foreign_events(&self, persistence_id: &PersistenceId) {
-        self.bar.suspend(|| {
-            eprint_line(format_args!(
-                "cairn: {persistence_id:?} already has events that are not in this input; the imported events are \
-                 appended after them"
-            ))
-        });
+    fn incomplete(&self, persistence_id: &PersistenceId, why: &str) {
+        self.suspend(|| eprint_line(format_args!("cairn: {persistence_id:?}: {why}")));
     }
-
-    fn failed(&self, _: &[InputWrite]) {}
 }
 
 /// Runs `cairn journal import`.
 ///
 /// # Errors
-/// The first invalid or rejected line, or the reason why the cluster is unavailable. The import is safe to repeat.
-pub async fn import_file(file: &Path, in_flight: u16, options: &GlobalOptions) -> anyhow::Result<()> {
-    // Open the file first, because connecting may take until the deadline.
-    let (input, bar) = input_file::open(file).await?;
-    let cairn = connect_for_upload(options).await.inspect_err(|_| bar.finish_and_clear())?;
-    let shards = cairn.shards().await?;
-    let limits = ImportLimits {
-        requests_in_flight_max: usize::from(in_flight),
-        writes_per_request_max: WRITES_PER_REQUEST_MAX,
-        writes_ahead_max: WRITES_AHEAD_MAX,
+/// The first invalid line, before anything is stored; that journals were left alone; or why the cluster is unavailable. The import
+/// is safe to repeat.
+pub async fn import_file(arguments: &ImportArguments, options: &GlobalOptions) -> anyhow::Result<()> {
+    let stopped = |error| input_file::stopped(&arguments.file, error);
+    let mut file = InputFile::open(&arguments.file).await?;
+    let now = (!arguments.without_origins).then(|| SystemClock.now());
+    let checked = file.read("check", async |text, _| Ok(Inputs::new(text).check(now).await?)).await;
+    let contents = checked.map_err(|error| error.context(format!("import {}: nothing was stored", arguments.file.display())))?;
+    let cairn = connect_for_upload(options).await?;
+    let settings = ImportSettings {
+        appends: arguments.append,
+        stores_origins: contents.has_origins && !arguments.without_origins,
+        requests_in_flight_max: arguments.in_flight.into(),
+        ..ImportSettings::new()
     };
-    let bar = Bar::new(bar);
-    let imported = import(InputWrites::new(input), &cairn, shards, &bar, limits).await;
-    bar.bar.finish_and_clear();
-    let Imported { events, atomic_writes, journals_with_gaps, out_of_order, out_of_order_line } =
-        imported.map_err(|error| input_file::stopped(file, error))?;
-    if let Some(line) = out_of_order_line {
+    let imported = file.read("import", async |text, bar| import(Inputs::new(text).into_stream(), &cairn, &settings, bar).await);
+    let totals = imported.await.map_err(stopped)?;
+    if totals.out_of_order > 0 {
         eprint_line(format_args!(
-            "cairn: the stored order differs from the input in {out_of_order} place(s), first at line {line}: an earlier import \
-             stored these events in another order, or another writer used the journals meanwhile; each journal is in order, but \
-             if the order across journals matters, import into an empty cluster"
+            "cairn: the stored order differs from the input in {} place(s), because the cluster had some events in another order; \
+             each journal is in order, but if the order across journals matters, import into an empty cluster",
+            totals.out_of_order
         ));
     }
-    options.output.record(&ImportedView { events, atomic_writes, journals_with_gaps, out_of_order })
+    let (events, atomic_writes) = (totals.stored + totals.already_present, contents.atomic_writes);
+    let printed =
+        options.output.record(&ImportedView { events, totals, atomic_writes, journals_with_gaps: contents.journals_with_gaps });
+    // A closed pipe must not hide the exit code.
+    totals.check_complete()?;
+    printed
 }
 
 /// Runs `cairn journal export`.
 ///
 /// # Errors
 /// If reading the events or writing the file fails.
-pub async fn export_file(
-    file: &Path,
-    prefix: &str,
-    order: Order,
-    from: &FromNode,
-    options: &GlobalOptions,
-) -> anyhow::Result<()> {
+pub async fn export_file(arguments: &ExportArguments, options: &GlobalOptions) -> anyhow::Result<()> {
+    let ExportArguments { file, prefix, times, order, from } = arguments;
+    let order = order.unwrap_or(if from.local { Order::Id } else { Order::Position });
     if from.local && order == Order::Position {
         // Only the leader can determine where a shard currently ends.
         return Err(anyhow!(ExitError::new(Exit::Usage, "--local cannot be used with --order position, which needs the leader")));
     }
+    let selection = Selection { prefix, times: times.range()?, order };
     // Open the file first, because connecting may take until the deadline.
     let to = atomic_file::open(file)?;
     let source = from.source(options).await?;
-    let events = export_and_warn(&source, prefix, order, to, file).await?;
-    let Some(events) = events else { return Ok(()) };
-    options.output.record(&ExportedView { events, file: file.display().to_string() })
-}
-
-/// Exports and warns about missing events. Returns the event count if a summary should be printed.
-///
-/// Nothing is awaited once the file is in place. A signal at that point would report a failed export and lose the warnings.
-async fn export_and_warn(
-    source: &Source,
-    prefix: &str,
-    order: Order,
-    to: Option<OutputFile>,
-    file: &Path,
-) -> anyhow::Result<Option<u64>> {
-    let bar = progress::spinner("list the journals");
-    let before = DeletionCounts::of(source, prefix).await;
-    bar.finish_and_clear();
-    let before = before.context("list the journals")?;
-    let (mut holes, mut warning) = (Holes::new(), None);
+    // Nothing is awaited once the file is in place. A signal at that point would report a failed export.
     let exported = output_file::write(to, file, "events", async |mut out, on_progress| {
-        let events = export(source, prefix, order, &mut out, &mut holes, on_progress).await?;
-        warning = before.warning(source, prefix).await;
-        Ok(events)
+        let exported = export(&source, selection, &mut out, on_progress).await?;
+        if exported.journals_needing_snapshots > 0 {
+            eprint_line(format_args!(
+                "cairn: {} journal(s) have deleted events; run `cairn snapshot export` for the snapshots that cover them",
+                exported.journals_needing_snapshots
+            ));
+        }
+        Ok(exported.events)
     });
-    let events = exported.await?;
-    // Warn before printing the summary, because a closed pipe ends the command there.
-    for (persistence_id, deleted_to) in holes {
-        eprint_line(format_args!(
-            "cairn: {persistence_id:?} was exported with a hole because events were deleted during the export; after the \
-             import, delete its events up to {deleted_to}"
-        ));
-    }
-    if let Some(warning) = warning {
-        eprint_line(format_args!("cairn: {warning}"));
-    }
-    Ok(events)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::future::poll_fn;
-    use std::pin::pin;
-
-    use cairn_client::memory::MemoryCairn;
-    use cairn_client::{Deletion, SequenceNumber};
-
-    use super::*;
-
-    #[tokio::test]
-    async fn export_cannot_be_interrupted_once_its_file_exists() {
-        let (cairn, dir) = (MemoryCairn::new().client(), tempfile::tempdir().expect("a temporary directory"));
-        let mut writer = cairn.journal("trimmed").expect("a valid id").claim().await.expect("the claim succeeds");
-        writer.append_all(["one", "two"]).await.expect("they are stored");
-        writer.journal().delete_to(SequenceNumber(1), Deletion::Permanent).await.expect("the deletion succeeds");
-        let (source, file) = (Source::cluster(cairn), dir.path().join("events.jsonl"));
-        let to = atomic_file::open(&file).expect("the file is writable");
-        let mut exporting = pin!(export_and_warn(&source, "", Order::Id, to, &file));
-        let watched = poll_fn(|context| {
-            let polled = exporting.as_mut().poll(context);
-            assert_eq!(file.exists(), polled.is_ready());
-            polled
-        });
-        assert_eq!(watched.await.expect("it is exported"), Some(1));
-    }
+    let Some(events) = exported.await? else { return Ok(()) };
+    options.output.record(&ExportedView { events, file: file.display().to_string() })
 }

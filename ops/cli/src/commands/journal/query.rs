@@ -9,10 +9,11 @@ use crate::client::cluster::connect;
 use crate::global_options::GlobalOptions;
 use crate::output::{Format, Item, eprint_line};
 use crate::process::signals;
+use crate::text::times::EventTimes;
 
 /// Footer of `cairn journal query --help`.
 pub const HELP: &str = "\
-An event must match both filters. Each journal's events are in order. The offset
+An event must match all filters. Each journal's events are in order. The offset
 to resume from is printed at the end, and with each event in JSON.";
 
 /// Arguments of `cairn journal query`.
@@ -24,6 +25,8 @@ pub struct QueryArguments {
     /// Only persistence ids with this prefix.
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
+    #[command(flatten)]
+    times: EventTimes,
     /// Also print new events, until Ctrl-C.
     #[arg(short, long)]
     follow: bool,
@@ -58,10 +61,10 @@ impl Item for MatchView {
 /// # Errors
 /// If the offset is not of this cluster, or the subscription fails.
 pub async fn run(arguments: &QueryArguments, options: &GlobalOptions) -> anyhow::Result<()> {
-    let mut progress = Progress::default();
+    let (mut progress, times) = (Progress::default(), arguments.times.range()?);
     let ended = signals::interruptible(async {
         let mut request = connect(options).await?.subscribe().prefix(arguments.prefix.as_str());
-        request = request.after(arguments.after.clone().unwrap_or_default());
+        request = request.since(times.since).until(times.until).after(arguments.after.clone().unwrap_or_default());
         if let Some(tag) = &arguments.tag {
             request = request.tag(tag.as_str());
         }

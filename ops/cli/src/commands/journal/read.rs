@@ -4,7 +4,7 @@ use anyhow::{Context, anyhow};
 use cairn_api::Freshness;
 use cairn_api::readiness::NotReady;
 use cairn_client::{Error, Journal};
-use cairn_machine::{PersistenceId, SequenceNumber, ShardId, StoredEvent};
+use cairn_machine::{PersistenceId, SequenceNumber, ShardId, StoredEvent, TimeRange};
 use clap::Args;
 use futures::{Stream, StreamExt, TryStreamExt};
 
@@ -17,6 +17,7 @@ use crate::client::source::{Range, Source};
 use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
 use crate::output::{Format, eprint_line};
+use crate::text::times::EventTimes;
 
 /// Arguments of `cairn journal read`.
 #[derive(Debug, Args)]
@@ -29,6 +30,8 @@ pub struct ReadArguments {
     /// Last sequence number [default: the highest].
     #[arg(long, value_name = "N")]
     to: Option<u64>,
+    #[command(flatten)]
+    times: EventTimes,
     /// Maximum number of events.
     #[arg(long, value_name = "N")]
     max: Option<usize>,
@@ -99,19 +102,19 @@ impl FromNode {
 /// # Errors
 /// If reading the journal fails.
 pub async fn read(arguments: &ReadArguments, options: &GlobalOptions) -> anyhow::Result<()> {
-    let persistence_id = PersistenceId::new(&arguments.persistence_id)?;
+    let (persistence_id, times) = (PersistenceId::new(&arguments.persistence_id)?, arguments.times.range()?);
     let source = arguments.node.source(options).await?;
     let range = Range {
         from: number("--from", arguments.from)?,
         to: arguments.to.map_or(Ok(SequenceNumber::MAX), |to| number("--to", to))?,
         include_deleted: arguments.deleted,
     };
-    if arguments.last.is_none() && !arguments.backward {
+    if arguments.last.is_none() && !arguments.backward && times == TimeRange::ALL {
         // A replay is faster.
         let events = source.replay(&persistence_id, range).take(arguments.max.unwrap_or(usize::MAX));
         return print(&persistence_id, events, options.output).await;
     }
-    let mut read = source.journal(&persistence_id).read(range.from.0..=range.to.0);
+    let mut read = source.journal(&persistence_id).read(range.from.0..=range.to.0).since(times.since).until(times.until);
     if let Some(events) = arguments.last {
         read = read.last(events);
     } else if let Some(events) = arguments.max {

@@ -1,10 +1,11 @@
 //! Text and JSON output of an event.
 
-use cairn_machine::{Payload, PersistenceId, StoredEvent, Timestamp};
+use cairn_machine::{Payload, PersistenceId, StoredEvent};
 use serde::Serialize;
 
 use crate::output::Item;
 use crate::payload::Content;
+use crate::text::times::time;
 
 /// One stored event. The field names are a stable interface.
 #[derive(Clone, Debug, Serialize)]
@@ -80,20 +81,5 @@ impl Item for EventView {
         }
         cells.push(self.payload.content.text());
         cells.join("  ")
-    }
-}
-
-/// Formats a timestamp as RFC 3339 in UTC.
-pub fn time(timestamp: Timestamp) -> String {
-    jiff::Timestamp::from_microsecond(timestamp.0).map_or_else(|_| timestamp.to_string(), |time| time.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn time_is_formatted_in_utc() {
-        assert_eq!(time(Timestamp(1_388_326_658_000_001)), "2013-12-29T14:17:38.000001Z");
     }
 }

@@ -6,10 +6,10 @@ use anyhow::Context;
 use cairn_node::internals::{restore::Restore, restore::Source};
 
 use crate::commands::backup::{self, Origin};
-use crate::commands::journal::time;
 use crate::commands::restore::Target;
 use crate::output::eprint_line;
 use crate::text::times::Period;
+use crate::text::times::time;
 
 /// Restores the last point at or before `at`, or else the newest.
 pub(super) async fn feed(origin: &Origin, at: Option<Period>, deadline: Duration, target: &Target) -> anyhow::Result<Restore> {

@@ -1,61 +1,53 @@
 //! `cairn snapshot export` and `import`: snapshots as JSON Lines. Actors that delete events covered by their snapshots need this
 //! file in addition to the event export.
 //!
-//! A fully deleted journal has no line in the event export. It gets one here, so that its sequence numbers are not reused.
-//!
 //! Invariants
 //! - If a journal has snapshots throughout the export, at least one is exported: the newest at the time the journal is read.
 //! - Event lines and snapshot lines cannot be confused: `timestamp` is required here and rejected there.
-//! - An import deletes only its own placeholder events.
-//! - An invalid line is reported after all earlier lines are saved.
+//! - An import checks all lines, and compares them with the cluster, before it saves any.
 
+use std::collections::HashSet;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use anyhow::Context;
 use cairn_client::internals::load_small_snapshot;
-use cairn_client::{Cairn, Deletion, Error, Journal, Listing, NewSnapshot, Snapshot};
+use cairn_client::{Cairn, Error, Journal, Listing, NewSnapshot, Snapshot};
 use cairn_machine::limits::SNAPSHOT_BYTES_MAX;
-use cairn_machine::{Criteria, Event, PersistenceId, SequenceNumber, WriteOutcome, WriterId};
-use futures::future::join_all;
+use cairn_machine::{Criteria, Event, PersistenceId, SequenceNumber, check_event, check_size};
+use futures::future::{join_all, ready};
 use futures::stream::TryChunksError;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{Stream, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncBufRead;
-use tokio::sync::{Notify, Semaphore};
 
 use crate::atomic_file;
 use crate::client::cluster::connect_for_upload;
 use crate::client::source::Source;
 use crate::commands::journal::FromNode;
 use crate::global_options::GlobalOptions;
+use crate::import::snapshots::{self, Found};
+use crate::import::{self, ImportSettings, Imported, Input, InputDeletion, Observer, key_of};
 use crate::jsonl::fields::{self, Integer, Kind};
 use crate::jsonl::format::{LineError, PayloadText};
-use crate::jsonl::import::InputLines;
-use crate::jsonl::{input_file, output_file};
-use crate::output::{eprint_line, escape_json};
+use crate::jsonl::input_file::{self, InputFile};
+use crate::jsonl::input_lines::InputLines;
+use crate::jsonl::output_file;
+use crate::output::escape_json;
 
 /// Footer of `cairn snapshot import --help`.
-pub(super) const FORMAT: &str = r#"Each line is a snapshot (`metadata` is optional) or a fully deleted journal:
+pub(super) const FORMAT: &str = r#"Each line is a snapshot, and `metadata` is optional:
 
 {"persistence_id":"a|1","sequence_number":100,"timestamp":1388326658000,"payload":{"serializer_id":4202,"manifest":"state#1","base64":"eyJjZW50cyI6NX0="}}
-{"persistence_id":"b|1","deleted_to":100}
 
 Do not start actors or readers until the import succeeds. It is safe to repeat,
 but restores snapshots that were deleted since.
 See ops/docs/import-export.md."#;
 
-/// Writer id of the placeholder event for a fully deleted journal. It is fixed, so that a second run repeats the same write.
-const WRITER: &str = "cairn-import-emptied";
-
 /// Journals whose small snapshots an export loads concurrently.
 const JOURNALS_AHEAD: usize = 128;
 /// The most such loads for one journal. Each returns up to 128 KiB.
 const LOADS_AHEAD: usize = 4;
-/// Maximum number of concurrent saves.
-const SAVES_IN_FLIGHT_MAX: usize = 32;
-/// Maximum total size of concurrent saves. A larger snapshot is saved alone.
-const CONCURRENT_SAVE_BYTES_MAX: u32 = 32 * 1024 * 1024;
 /// Maximum record length in bytes: the largest snapshot in base64, plus a margin for the other fields.
 const LINE_BYTES_MAX: u64 = SNAPSHOT_BYTES_MAX / 2 * 3;
 
@@ -69,13 +61,7 @@ struct Text {
     metadata: Option<PayloadText>,
 }
 
-#[derive(Serialize)]
-struct EmptiedText {
-    persistence_id: String,
-    deleted_to: u64,
-}
-
-/// The fields of both kinds of line. A table that holds both has `null` in the fields of the other kind.
+/// The fields of a snapshot, and of the line that exports before version 0.3 have for a fully deleted journal. A table that holds both has `null` in the fields of the other kind.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct InputText {
@@ -93,17 +79,22 @@ enum ParsedLine {
     EmptiedTo(SequenceNumber),
 }
 
-/// Line counts by kind.
+/// The totals of an import. The names are a stable interface.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 struct Counts {
+    /// Stored or already present.
     snapshots: u64,
+    stored: u64,
+    already_present: u64,
+    /// In a journal that has a different snapshot at one of their numbers.
+    skipped_for_different_snapshot: u64,
     emptied_journals: u64,
+    incomplete_journals: u64,
 }
 
 #[derive(Serialize)]
 struct ExportedView {
-    #[serde(flatten)]
-    counts: Counts,
+    snapshots: u64,
     file: String,
 }
 
@@ -113,24 +104,24 @@ pub(super) async fn export_file(file: &Path, prefix: &str, from: &FromNode, opti
     let to = atomic_file::open(file)?;
     let source = from.source(options).await?;
     let exported = output_file::write(to, file, "snapshots", async |out, parsed| export(&source, prefix, out, parsed).await);
-    let Some(counts) = exported.await? else { return Ok(()) };
-    options.output.record(&ExportedView { counts, file: file.display().to_string() })
+    let Some(snapshots) = exported.await? else { return Ok(()) };
+    options.output.record(&ExportedView { snapshots, file: file.display().to_string() })
 }
 
 /// Writes the snapshots of all journals that match `prefix`, newest first within each journal.
-async fn export(source: &Source, prefix: &str, out: impl Write, progress: impl Fn(u64)) -> anyhow::Result<Counts> {
-    let (mut out, mut counts) = (BufWriter::new(out), Counts::default());
+async fn export(source: &Source, prefix: &str, out: impl Write, progress: impl Fn(u64)) -> anyhow::Result<u64> {
+    let (mut out, mut count) = (BufWriter::new(out), 0);
     let mut groups = source.journals(prefix).into_stream().try_chunks(JOURNALS_AHEAD);
     while let Some(listings) = groups.try_next().await.map_err(|TryChunksError(_, error)| error)? {
         // No load is in flight while lines are written, because it could time out on a slow output.
         let journals = Vec::from_iter(listings.into_iter().map(|listing| (source.journal(&listing.persistence_id), listing)));
         let loaded = join_all(journals.iter().map(|(journal, listing)| load_ahead(journal, listing))).await;
         for ((journal, listing), loaded) in journals.iter().zip(loaded) {
-            export_journal(journal, listing, loaded?, &mut out, &mut counts, &progress).await?;
+            export_journal(journal, listing, loaded?, &mut out, &mut count, &progress).await?;
         }
     }
     out.flush()?;
-    Ok(counts)
+    Ok(count)
 }
 
 /// The results of a journal's first loads, newest first, as far as the snapshots are small. `None` is the end.
@@ -159,7 +150,7 @@ async fn export_journal(
     listing: &Listing,
     loaded: Vec<Option<Snapshot>>,
     out: &mut impl Write,
-    counts: &mut Counts,
+    count: &mut u64,
     progress: impl Fn(u64),
 ) -> anyhow::Result<()> {
     let mut loaded = loaded.into_iter();
@@ -168,22 +159,11 @@ async fn export_journal(
         None => journal.load_snapshot(up_to(number)).await,
     };
     let mut next = if listing.snapshots > 0 { load(SequenceNumber::MAX).await? } else { None };
-    // The snapshots were deleted since the listing, and perhaps the events too. Without a `deleted_to` line, the events exported
-    // earlier would be mistaken for the journal's full history.
-    let known =
-        if listing.snapshots > 0 && next.is_none() { journal.highest_acknowledged().await? } else { listing.known.clone() };
-    if known.highest.0 > 0 && known.deleted_to >= known.highest {
-        write_line(
-            out,
-            &EmptiedText { persistence_id: listing.persistence_id.as_str().to_owned(), deleted_to: known.highest.0 },
-        )?;
-        counts.emptied_journals += 1;
-    }
     while let Some(snapshot) = next.take() {
         let below = below(&snapshot);
         write_line(out, &Text::from(snapshot))?;
-        counts.snapshots += 1;
-        progress(counts.snapshots);
+        *count += 1;
+        progress(*count);
         if let Some(below) = below {
             next = load(below).await?;
         }
@@ -209,63 +189,87 @@ impl From<Snapshot> for Text {
 }
 
 /// Runs `cairn snapshot import`. Stores the client in `connected`, so that the caller can wait for aborted uploads.
-pub(super) async fn import_file(file: &Path, options: &GlobalOptions, connected: &mut Option<Cairn>) -> anyhow::Result<()> {
+pub(super) async fn import_file(
+    path: &Path,
+    replaces: bool,
+    options: &GlobalOptions,
+    connected: &mut Option<Cairn>,
+) -> anyhow::Result<()> {
     // Open the file first, because connecting may take until the deadline.
-    let (input, bar) = input_file::open(file).await?;
-    let cairn = connected.insert(connect_for_upload(options).await.inspect_err(|_| bar.finish_and_clear())?);
-    let imported = import(input, cairn).await;
-    bar.finish_and_clear();
-    options.output.record(&imported.map_err(|error| input_file::stopped(file, error))?)
+    let mut file = InputFile::open(path).await?;
+    let cairn = connected.insert(connect_for_upload(options).await?);
+    let counts = import(&mut file, cairn, replaces).await.map_err(|error| input_file::stopped(path, error))?;
+    let printed = options.output.record(&counts);
+    Imported { incomplete_journals: counts.incomplete_journals, ..Imported::default() }.check_complete()?;
+    printed
 }
 
-/// Imports every line of `input`.
-async fn import(input: impl AsyncBufRead + Unpin, cairn: &Cairn) -> anyhow::Result<Counts> {
-    let budget = &Semaphore::new(CONCURRENT_SAVE_BYTES_MAX as usize);
-    let admitted = stream::try_unfold(InputLines::new(input, LINE_BYTES_MAX), |mut lines| async move {
-        let Some((line, (persistence_id, parsed))) = lines.next(parse).await? else { return anyhow::Ok(None) };
-        let bytes = if let ParsedLine::Snapshot(snapshot) = &parsed { snapshot.payload.bytes.len() } else { 0 };
-        let permit = budget.acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX).min(CONCURRENT_SAVE_BYTES_MAX)).await;
-        Ok(Some(((line, persistence_id, parsed, permit.expect("it is never closed")), lines)))
-    });
-    let failed = Notify::new();
-    let stored = admitted.take_until(failed.notified()).map(|admitted| async move {
-        let (line, persistence_id, parsed, _permit) = admitted?;
-        let is_snapshot = matches!(parsed, ParsedLine::Snapshot(_));
-        let stored = match parsed {
-            ParsedLine::Snapshot(snapshot) => cairn.journal_of(persistence_id.clone()).save_snapshot(snapshot).await.map(drop),
-            ParsedLine::EmptiedTo(number) => empty_to(cairn, persistence_id.clone(), number).await,
+fn lines(text: impl AsyncBufRead + Unpin) -> impl Stream<Item = anyhow::Result<(u64, (PersistenceId, ParsedLine))>> {
+    stream::try_unfold(InputLines::new(text, LINE_BYTES_MAX), |mut lines| async {
+        Ok(lines.next(parse).await?.map(|line| (line, lines)))
+    })
+}
+
+/// The snapshots with their lines. Counts the other lines in `emptied`.
+fn snapshots_in(
+    text: impl AsyncBufRead + Unpin,
+    emptied: &mut u64,
+) -> impl Stream<Item = anyhow::Result<((u64, PersistenceId), NewSnapshot)>> {
+    lines(text).try_filter_map(|(line, (persistence_id, parsed))| {
+        *emptied += u64::from(matches!(parsed, ParsedLine::EmptiedTo(_)));
+        ready(Ok(if let ParsedLine::Snapshot(snapshot) = parsed { Some(((line, persistence_id), snapshot)) } else { None }))
+    })
+}
+
+/// Imports every line of `file`. Unless it `replaces`, a journal with a different snapshot gets none.
+async fn import(file: &mut InputFile, cairn: &Cairn, replaces: bool) -> anyhow::Result<Counts> {
+    let (mut counts, mut is_present, mut left_alone) = (Counts::default(), Vec::new(), HashSet::new());
+    let checked = file.read("check", async |text, bar| {
+        let compare = async |(_, id): (u64, PersistenceId), snapshot: NewSnapshot| {
+            Ok((snapshots::compare(&cairn.journal_of(id.clone()), &snapshot).await?, id, snapshot.sequence_number))
         };
-        stored.map(|()| is_snapshot).with_context(|| format!("store line {line}, of {persistence_id:?}"))
+        let record = |(found, id, number): (Found, PersistenceId, SequenceNumber)| {
+            is_present.push(found == Found::Same);
+            if found == Found::Different && !replaces && left_alone.insert(key_of(&id)) {
+                let why = format!(
+                    "the cluster has a different snapshot at {number}, so the journal is left alone; --replace overwrites it"
+                );
+                bar.incomplete(&id, &why);
+            }
+        };
+        snapshots::for_each(snapshots_in(text, &mut counts.emptied_journals), compare, record).await
     });
-    let count = |mut counts: Counts, is_snapshot| {
-        *if is_snapshot { &mut counts.snapshots } else { &mut counts.emptied_journals } += 1;
-        std::future::ready(Ok(counts))
-    };
-    let mut stored = std::pin::pin!(stored.buffered(SAVES_IN_FLIGHT_MAX).fuse());
-    let counts = stored.by_ref().try_fold(Counts::default(), count).await;
-    // After a failure, finish the lines in flight. Canceling one could leave a placeholder event behind.
-    failed.notify_one();
-    stored.count().await;
-    counts
-}
-
-/// Sets an empty journal's highest sequence number by writing a placeholder event and deleting it. A journal that has ever had
-/// other events rejects the write and is left unchanged.
-async fn empty_to(cairn: &Cairn, persistence_id: PersistenceId, sequence_number: SequenceNumber) -> Result<(), Error> {
-    let atomic_writes = vec![vec![Event { sequence_number, ..Event::default() }]];
-    let (writer, after) = (WriterId::new(WRITER)?, Some(SequenceNumber(0)));
-    let write = cairn_client::Write { persistence_id, writer, epoch: None, after, atomic_writes };
-    let reply = cairn.write(&write).await?;
-    if let [WriteOutcome::Stored { .. }] = reply.outcomes[..] {
-        cairn.journal_of(write.persistence_id).delete_to(sequence_number, Deletion::Permanent).await?;
-    } else if reply.highest <= sequence_number {
-        eprint_line(format_args!(
-            "cairn: {:?} already has a history in this cluster (highest sequence number {}) and is left unchanged; in the \
-             source, all events up to {sequence_number} are deleted",
-            write.persistence_id, reply.highest
-        ));
+    checked.await.context("nothing was stored")?;
+    counts.incomplete_journals = left_alone.len() as u64;
+    if counts.emptied_journals > 0 {
+        let emptied = file.read("delete", async |text, bar| {
+            let deletions = lines(text).try_filter_map(|(_, (persistence_id, parsed))| {
+                ready(Ok(match parsed {
+                    ParsedLine::EmptiedTo(to) if !left_alone.contains(&key_of(&persistence_id)) => {
+                        Some(Input::Deletion(InputDeletion { persistence_id, deleted_to: to, removed_to: SequenceNumber(0) }))
+                    }
+                    _ => None,
+                }))
+            });
+            import::import(deletions, cairn, &ImportSettings::new(), bar).await
+        });
+        counts.incomplete_journals += emptied.await?.incomplete_journals;
     }
-    Ok(())
+    let saved = file.read("import", async |text, _| {
+        let (mut is_present, mut emptied) = (is_present.into_iter(), 0);
+        let new = snapshots_in(text, &mut emptied).try_filter(|((_, id), _)| {
+            let (is_present, is_left_alone) = (is_present.next() == Some(true), left_alone.contains(&key_of(id)));
+            counts.already_present += u64::from(is_present);
+            counts.skipped_for_different_snapshot += u64::from(!is_present && is_left_alone);
+            ready(!is_present && !is_left_alone)
+        });
+        let save = async |(line, id): (u64, PersistenceId), snapshot| {
+            cairn.journal_of(id.clone()).save_snapshot(snapshot).await.with_context(|| format!("store line {line}, of {id:?}"))
+        };
+        snapshots::for_each(new, save, |_| counts.stored += 1).await
+    });
+    saved.await?;
+    Ok(Counts { snapshots: counts.stored + counts.already_present, ..counts })
 }
 
 fn parse(line: &str) -> Result<(PersistenceId, ParsedLine), LineError> {
@@ -291,14 +295,18 @@ impl InputText {
                 metadata: metadata.map(|metadata| metadata.decode("metadata")).transpose()?,
             }),
         };
+        if let ParsedLine::Snapshot(NewSnapshot { payload, metadata, .. }) = &content {
+            // The limits of manifests and metadata are those of an event.
+            check_event(&Event { payload: payload.clone(), metadata: metadata.clone(), ..Event::default() })?;
+            check_size("bytes of a snapshot", payload.bytes.len(), SNAPSHOT_BYTES_MAX as usize)?;
+        }
         Ok((PersistenceId::new(&*self.persistence_id)?, content))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use cairn_client::memory::{Fault, MemoryCairn};
-    use cairn_client::v1::{Failure, Reason};
+    use cairn_client::memory::MemoryCairn;
     use cairn_machine::Payload;
 
     use super::*;
@@ -308,6 +316,12 @@ mod tests {
 
     fn example() -> &'static str {
         FORMAT.lines().find(|line| line.starts_with('{')).expect("the help has an example")
+    }
+
+    async fn imported(text: impl AsRef<[u8]>, cairn: &Cairn, replaces: bool) -> anyhow::Result<Counts> {
+        let saved = tempfile::NamedTempFile::new().expect("a temporary file");
+        std::fs::write(&saved, text).expect("is written");
+        import(&mut InputFile::open(saved.path()).await.expect("opens"), cairn, replaces).await
     }
 
     async fn exported(cairn: &Cairn, prefix: &str) -> Vec<u8> {
@@ -331,8 +345,9 @@ mod tests {
             from.journal(*name).expect("a valid id").save_snapshot(snapshot.clone()).await.expect("is saved");
         }
         let lines = exported(&from, "").await;
-        for _ in 0..2 {
-            assert_eq!(import(&lines[..], &to).await.expect("is imported"), Counts { snapshots: 4, emptied_journals: 0 });
+        for expected in [(4, 0), (0, 4)] {
+            let counts = imported(&lines, &to, false).await.expect("is imported");
+            assert_eq!((counts.stored, counts.already_present), expected);
         }
         for (name, snapshot) in saved {
             let criteria = Criteria { sequence_number_max: snapshot.sequence_number, ..Criteria::LATEST };
@@ -365,72 +380,41 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn emptied_journal_keeps_its_number_and_existing_events_are_kept() {
-        let (from, to) = (MemoryCairn::new().client(), MemoryCairn::new().client());
-        let append = async |cairn: &Cairn, name: &str, count| {
-            let mut writer = cairn.journal(name).expect("a valid id").claim().await.expect("the claim succeeds");
-            writer.append_all(vec!["an event"; count]).await.expect("they are stored");
-            writer.journal().clone()
-        };
-        for name in ["emptied", "shared"] {
-            append(&from, name, 3).await.delete_to(SequenceNumber::MAX, Deletion::Logical).await.expect("they are deleted");
-        }
-        append(&from, "trimmed", 3).await.delete_to(SequenceNumber(2), Deletion::Logical).await.expect("they are deleted");
-        append(&to, "shared", 1).await;
-        let lines = exported(&from, "").await;
+    async fn emptied_journal_of_an_old_export_keeps_its_number_and_existing_events_are_kept() {
+        let cairn = MemoryCairn::new().client();
+        cairn.journal("shared").expect("a valid id").claim().await.expect("is claimed").append("own").await.expect("is stored");
+        let lines = r#"{"persistence_id":"emptied","deleted_to":3} {"persistence_id":"shared","deleted_to":3}"#;
         for _ in 0..2 {
-            assert_eq!(import(&lines[..], &to).await.expect("is imported"), Counts { snapshots: 0, emptied_journals: 2 });
+            assert_eq!(imported(lines, &cairn, false).await.expect("is imported").incomplete_journals, 1);
             for (name, expected) in [("emptied", (3, 3)), ("shared", (1, 0))] {
-                let known = to.journal(name).expect("a valid id").highest().await.expect("is read");
+                let known = cairn.journal(name).expect("a valid id").highest().await.expect("is read");
                 assert_eq!((known.highest.0, known.removed_to.0), expected, "{name}");
             }
         }
     }
 
     #[tokio::test]
-    async fn journal_erased_after_listing_is_exported_as_emptied() {
-        let cairn = MemoryCairn::new().client();
-        import(example().as_bytes(), &cairn).await.expect("is saved");
-        let listed = Source::cluster(cairn.clone()).journals("").next().await;
-        let listing = listed.expect("is read").expect("it has a snapshot");
-        let journal = cairn.journal_of(listing.persistence_id.clone());
-        journal.claim().await.expect("the claim succeeds").append("an event").await.expect("is stored");
-        journal.delete_to(SequenceNumber::MAX, Deletion::Permanent).await.expect("is deleted");
-        journal.delete_snapshots(Criteria::LATEST).await.expect("is deleted");
-        let mut counts = Counts::default();
-        let loaded = load_ahead(&journal, &listing).await.expect("is read");
-        export_journal(&journal, &listing, loaded, &mut io::sink(), &mut counts, drop).await.expect("is exported");
-        assert_eq!(counts, Counts { snapshots: 0, emptied_journals: 1 });
+    async fn journal_with_a_different_snapshot_gets_none_unless_replacing() {
+        let (cairn, own) = (MemoryCairn::new().client(), format!("{}\n", example()));
+        imported(&own, &cairn, false).await.expect("is imported");
+        let (newer, different) = (own.replace(":100,", ":200,"), own.replace("state#1", "state#2"));
+        let other = [&*newer, &different, &own.replace("a|1", "b|1")].concat();
+        let counts = imported(&other, &cairn, false).await.expect("the other journal is imported");
+        assert_eq!((counts.stored, counts.skipped_for_different_snapshot, counts.incomplete_journals), (1, 2, 1));
+        assert_eq!(exported(&cairn, "a").await, own.as_bytes());
+        assert_eq!(imported(&other, &cairn, true).await.expect("is imported").stored, 2);
+        assert_eq!(exported(&cairn, "").await, other.as_bytes());
     }
 
     #[tokio::test]
-    async fn event_line_is_reported_after_earlier_snapshots_are_saved() {
+    async fn event_line_is_reported_before_any_snapshot_is_saved() {
         let cairn = MemoryCairn::new().client();
         let event = r#"{"persistence_id":"b","sequence_number":1,"payload":{"serializer_id":1,"base64":""}}"#;
         Line::parse(event).expect("it is an event");
-        let error = import(format!("{}\n\n{event}\n", example()).as_bytes(), &cairn).await.expect_err("it is not a snapshot");
+        let error = imported(format!("{}\n\n{event}\n", example()), &cairn, false).await.expect_err("it is not a snapshot");
         assert_eq!(exit_of(&error), Exit::Input);
-        assert!(error.to_string().starts_with("line 3: missing field `timestamp`"), "{error}");
-        assert_eq!(exported(&cairn, "").await, format!("{}\n", example()).as_bytes());
-    }
-
-    #[tokio::test]
-    async fn failed_import_leaves_no_placeholder_events() {
-        let cluster = MemoryCairn::new();
-        // The cluster rejects the line, so the placeholders of later lines are already stored.
-        let refusal = Fault::Refuse(Box::new(Failure::new(Reason::ReadOnly, "test")));
-        cluster.inject(move |command| if command.persistence_id().as_str() == "200" { refusal.clone() } else { Fault::None });
-        let line = |number| format!("{{\"persistence_id\":\"{number}\",\"deleted_to\":{number}}}\n");
-        let (cairn, lines) = (cluster.client(), [200].into_iter().chain(1..200).map(line).collect::<String>());
-        let error = import(lines.as_bytes(), &cairn).await.expect_err("the first line is rejected");
-        assert!(error.to_string().starts_with("store line 1,"), "{error}");
-        let mut highest = Vec::new();
-        for number in 1..200 {
-            let known = cairn.journal(number.to_string()).expect("a valid id").highest().await.expect("is read");
-            assert_eq!(known.removed_to, known.highest);
-            highest.push(known.highest.0);
-        }
-        assert_eq!((highest[0], highest[198]), (1, 0), "lines in flight complete and no more are started");
+        assert!(format!("{error:#}").contains("line 3: missing field `timestamp`"), "{error}");
+        assert_eq!(exported(&cairn, "").await, b"");
     }
 
     #[tokio::test]
@@ -441,7 +425,7 @@ mod tests {
              "payload": {"serializer_id": "4202", "manifest": "state#1", "base64": "eyJjZW50cyI6NX0"}},
             {"persistence_id": "b|1", "sequence_number": null, "timestamp": null, "payload": null, "deleted_to": "100"}
         ]"#;
-        import(text.as_bytes(), &cairn).await.expect("is imported");
+        imported(text, &cairn, false).await.expect("is imported");
         let expected: String = FORMAT.split_inclusive('\n').filter(|line| line.starts_with('{')).collect();
         assert_eq!(exported(&cairn, "").await, expected.as_bytes());
         let both = parse(r#"{"persistence_id":"a","sequence_number":1,"deleted_to":1}"#);

@@ -2,6 +2,7 @@
 //!
 //! Set `CAIRN_REWRITE=1` to create a missing fixture. Existing fixtures are never overwritten.
 
+use crate::{Bodies, Origin};
 use std::path::Path;
 
 use super::*;
@@ -181,11 +182,12 @@ fn shard_state() -> ShardState {
         next_position: Position(1_002),
         uploads: [(save_id(4), upload())].into(),
         chain: u128::MAX - 1,
+        version: 1,
     }
 }
 
 fn read_fixture(file: &str) -> Bytes {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/format-v1").join(file);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(file);
     Bytes::from(std::fs::read(&path).unwrap_or_else(|error| panic!("read {}: {error}", path.display())))
 }
 
@@ -196,7 +198,7 @@ fn check<T: PartialEq + std::fmt::Debug>(
     bytes: &Bytes,
     decode: impl Fn(&Bytes) -> Result<T, DecodeError>,
 ) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/format-v1").join(file);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(file);
     if !path.exists() && std::env::var_os("CAIRN_REWRITE").is_some() {
         std::fs::write(&path, bytes).expect("writable");
     }
@@ -206,18 +208,39 @@ fn check<T: PartialEq + std::fmt::Debug>(
 
 #[test]
 fn version_1_encoding_is_unchanged() {
-    check("batch", &batch(), &batch().encode(), Batch::decode);
-    check("withdrawal", &upload_abort(), &upload_abort().encode(), Batch::decode);
-    check("head", &head(), &encoded(&head(), Head::encode), Head::decode);
-    check("stored-write", &stored_write(), &encoded(&stored_write(), StoredWrite::encode), StoredWrite::decode);
-    check("snapshot-record", &snapshot_record(), &encoded(&snapshot_record(), SnapshotRecord::encode), SnapshotRecord::decode);
-    check("upload", &upload(), &encoded(&upload(), Upload::encode), Upload::decode);
-    check("shard-state", &shard_state(), &encoded(&shard_state(), ShardState::encode), ShardState::decode);
+    check("format-v1/batch", &batch(), &batch().encode(), Batch::decode);
+    check("format-v1/withdrawal", &upload_abort(), &upload_abort().encode(), Batch::decode);
+    check("format-v1/head", &head(), &encoded(&head(), Head::encode), Head::decode);
+    check("format-v1/stored-write", &stored_write(), &encoded(&stored_write(), StoredWrite::encode), StoredWrite::decode);
+    check(
+        "format-v1/snapshot-record",
+        &snapshot_record(),
+        &encoded(&snapshot_record(), SnapshotRecord::encode),
+        SnapshotRecord::decode,
+    );
+    check("format-v1/upload", &upload(), &encoded(&upload(), Upload::encode), Upload::decode);
+    check("format-v1/shard-state", &shard_state(), &encoded(&shard_state(), ShardState::encode), ShardState::decode);
 }
 
 #[test]
 fn version_1_events_still_decode() {
-    let write = StoredWrite::decode(&read_fixture("stored-write")).expect("the fixture decodes");
+    let write = StoredWrite::decode(&read_fixture("format-v1/stored-write")).expect("the fixture decodes");
     let read: Vec<Event> = write.events(SequenceNumber(0)).map(|event| event.expect("the fixture decodes").event).collect();
     assert_eq!(read, canonical(&events()));
+}
+
+#[test]
+fn version_2_encoding_is_unchanged() {
+    let writer = WriterId::new("original").expect("a legal writer");
+    let origins = [Origin { timestamp: Some(Timestamp(1_388_326_658_000_001)), writer: Some(writer) }, Origin::default()];
+    let events = [1, 2].map(|number| Event { sequence_number: SequenceNumber(number), ..Event::default() });
+    let atomic_write = AtomicWrite::with_origins(&events, &origins, &mut Bodies::default()).expect("is valid");
+    assert_eq!(atomic_write.origins(), Ok(origins.to_vec()));
+    let persistence_id = PersistenceId::new("a").expect("not blank");
+    let write =
+        Write { persistence_id, writer: WriterId::default(), epoch: None, after: None, atomic_writes: [atomic_write].into() };
+    let import = Batch { moment: Timestamp(7), commands: vec![Command::Write(write)] };
+    check("format-v2/import", &import, &import.encode(), Batch::decode);
+    let state = ShardState { version: 2, ..shard_state() };
+    check("format-v2/shard-state", &state, &encoded(&state, ShardState::encode), ShardState::decode);
 }

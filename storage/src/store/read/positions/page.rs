@@ -123,7 +123,8 @@ impl<'a, Events: PositionedEvents> Page<'a, Events> {
     /// Emits or skips the current event. Marks the page as full if the event does not fit.
     fn take_event(&mut self, found: &Found) {
         let event = &self.current.event;
-        if event.sequence_number > found.watermarks.hidden_to(self.read.include_deleted) && self.index.has(event) {
+        let is_visible = event.sequence_number > found.watermarks.hidden_to(self.read.include_deleted);
+        if is_visible && self.index.has(event) && self.read.times.contains(self.current.timestamp) {
             let weight = weight(&self.current) + found.persistence_id.as_bytes().len();
             if self.is_done() || overflows(self.bytes, weight, self.read.bytes_max) {
                 self.is_full = true;

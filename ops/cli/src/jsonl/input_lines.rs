@@ -7,8 +7,8 @@
 use memchr::{memchr, memchr3};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt};
 
-use super::InputError;
-use crate::jsonl::format::LineError;
+use super::format::LineError;
+use super::input::InputError;
 
 const BYTE_ORDER_MARK: &str = "\u{feff}";
 

@@ -1,0 +1,289 @@
+//! Idempotent event import, from a file or a database: in the order of the input within each shard.
+//!
+//! The input is cut into windows. While one is stored, the next is [planned](plan) against what the cluster has.
+//!
+//! Invariants
+//! - An event that the cluster has is compared and never sent, so an interrupted import can be repeated from the start.
+//! - A journal with another history gets no events and no deletions. The other journals continue.
+//! - Nothing is stored in a journal after a rejected write.
+//! - Memory holds a few windows, and at most a small entry per journal.
+
+mod plan;
+pub mod snapshots;
+mod store;
+
+use std::cell::RefCell;
+
+use cairn_client::internals::check_atomic_write;
+use cairn_client::{Cairn, Write};
+use cairn_machine::limits::{IMPORT_BYTES_MAX, PERSISTENCE_ID_BYTES_MAX};
+use cairn_machine::{Event, Invalid, Origin, PersistenceId, SequenceNumber, StoredEvent, WriteReply, WriterId, check_size};
+use futures::{Stream, TryStreamExt};
+use serde::Serialize;
+use tokio::sync::mpsc;
+
+use crate::exit::{Exit, ExitError};
+use plan::Planner;
+use store::Store;
+
+/// A window ends with the write that brings it to this size.
+const WINDOW_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// One step of an import.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Input {
+    /// Stores an atomic write.
+    Write(InputWrite),
+    /// Deletes a journal's earlier events.
+    Deletion(InputDeletion),
+}
+
+impl Input {
+    /// Its journal.
+    pub fn persistence_id(&self) -> &PersistenceId {
+        match self {
+            Self::Write(write) => &write.persistence_id,
+            Self::Deletion(deletion) => &deletion.persistence_id,
+        }
+    }
+}
+
+/// A valid atomic write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InputWrite {
+    /// Its journal.
+    pub persistence_id: PersistenceId,
+    /// The events, at least one.
+    pub events: Vec<Event>,
+    /// One for each event.
+    pub origins: Vec<Origin>,
+    /// The events up to this number are logically deleted.
+    pub deleted_to: SequenceNumber,
+    /// An upper bound of its encoded size.
+    bytes: usize,
+}
+
+impl InputWrite {
+    /// Validates events and their origins.
+    ///
+    /// # Errors
+    /// If a node would reject them.
+    pub fn new(persistence_id: PersistenceId, mut events: Vec<Event>, origins: Vec<Origin>) -> Result<Self, Invalid> {
+        let mut previous = SequenceNumber(0);
+        for event in &mut events {
+            // As they will be stored, so that they can be compared.
+            event.tags.sort_unstable();
+            event.tags.dedup();
+            if std::mem::replace(&mut previous, event.sequence_number) >= event.sequence_number {
+                let found = event.sequence_number.to_wire();
+                return Err(Invalid::SequenceNumber { found, reason: "must be at least 1, and increase" });
+            }
+        }
+        let origin_bytes = |origin: &Origin| 14 + origin.writer.as_ref().map_or(0, |writer| writer.as_bytes().len());
+        let bytes = check_atomic_write(&events)? + origins.iter().map(origin_bytes).sum::<usize>();
+        check_size(
+            "bytes of an atomic write with its times and writers",
+            bytes,
+            IMPORT_BYTES_MAX - 2 * PERSISTENCE_ID_BYTES_MAX,
+        )?;
+        Ok(Self { persistence_id, events, origins, deleted_to: SequenceNumber(0), bytes })
+    }
+
+    /// The first sequence number.
+    pub fn first(&self) -> SequenceNumber {
+        self.events[0].sequence_number
+    }
+
+    /// The last sequence number.
+    pub fn last(&self) -> SequenceNumber {
+        self.events[self.events.len() - 1].sequence_number
+    }
+}
+
+/// A journal's deletion marks. If it has no event at `deleted_to` or later, that becomes its highest sequence number.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InputDeletion {
+    /// The journal.
+    pub persistence_id: PersistenceId,
+    /// Events up to this number are deleted.
+    pub deleted_to: SequenceNumber,
+    /// Events up to this number are deleted permanently. At most `deleted_to`.
+    pub removed_to: SequenceNumber,
+}
+
+/// How a stored event differs from an event of the input, if it does.
+pub fn difference(stored: &StoredEvent, event: &Event, origin: &Origin) -> Option<&'static str> {
+    if stored.event != *event {
+        Some("the cluster has a different event")
+    } else if origin.timestamp.is_some_and(|time| time != stored.timestamp) {
+        Some("the cluster has the event with a different time")
+    } else if origin.writer.as_ref().is_some_and(|writer| *writer != stored.writer) {
+        Some("the cluster has the event with a different writer")
+    } else {
+        None
+    }
+}
+
+/// A journal's key in the tables that have an entry for each. An id could take a kilobyte.
+pub fn key_of(persistence_id: &PersistenceId) -> u128 {
+    xxhash_rust::xxh3::xxh3_128(persistence_id.as_bytes())
+}
+
+/// Observes an import.
+pub trait Observer {
+    /// Called before a request is sent.
+    fn sent(&self, _: &Write) {}
+    /// Called with the reply to a request.
+    fn acknowledged(&self, _: &Write, _: &WriteReply) {}
+    /// Called after each window, with the totals so far.
+    fn progressed(&self, _: &Imported) {}
+    /// Called once for each journal that is not imported in full.
+    fn incomplete(&self, _: &PersistenceId, _why: &str) {}
+}
+
+/// How to import.
+#[derive(Clone, Debug)]
+pub struct ImportSettings {
+    /// The importer's id. A journal whose current writer it is belongs to this import.
+    pub writer: WriterId,
+    /// Whether to continue journals whose last event is not in the input.
+    pub appends: bool,
+    /// Whether to store the origins. It holds for all writes, so that a cluster that refuses origins stores none of them.
+    pub stores_origins: bool,
+    /// Maximum number of requests in flight, in the batches of all shards together.
+    pub requests_in_flight_max: usize,
+    /// Maximum number of atomic writes per request.
+    pub writes_per_request_max: usize,
+    /// Maximum number of inputs per window.
+    pub window_inputs_max: usize,
+}
+
+impl ImportSettings {
+    /// The defaults, with a writer id that no other import has.
+    pub fn new() -> Self {
+        let writer = WriterId::new(format!("cairn-import-{:016x}", rand::random::<u64>())).expect("short ASCII");
+        Self {
+            writer,
+            appends: false,
+            stores_origins: false,
+            requests_in_flight_max: 1024,
+            writes_per_request_max: 64,
+            window_inputs_max: 4096,
+        }
+    }
+}
+
+/// The totals of an import, in events unless the name says otherwise. The names are a stable interface.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Imported {
+    /// Stored by this run.
+    pub stored: u64,
+    /// Found in the cluster.
+    pub already_present: u64,
+    /// Found in the cluster, where they are logically deleted.
+    pub skipped_as_deleted: u64,
+    /// Not comparable, because the cluster has permanently deleted their numbers.
+    pub skipped_as_permanently_deleted: u64,
+    /// In a journal that has a different event at one of their numbers.
+    pub skipped_for_different_event: u64,
+    /// In a journal whose last event is not in the input.
+    pub skipped_for_other_history: u64,
+    /// In a journal that another writer used during the import.
+    pub skipped_for_other_writer: u64,
+    /// Journals that are not imported in full, for any reason but a logical deletion.
+    pub incomplete_journals: u64,
+    /// Places where the stored order of a shard departs from the input.
+    pub out_of_order: u64,
+}
+
+impl Imported {
+    /// Fails with exit code 4 if a journal is incomplete.
+    pub fn check_complete(&self) -> Result<(), ExitError> {
+        match self.incomplete_journals {
+            0 => Ok(()),
+            count => Err(ExitError::new(
+                Exit::Rejected,
+                format!("{count} journal(s), named above, were not imported in full; all others were"),
+            )),
+        }
+    }
+}
+
+/// What the stages of an import share.
+struct Run<'a> {
+    cairn: &'a Cairn,
+    shards: u16,
+    settings: &'a ImportSettings,
+    observer: &'a dyn Observer,
+    totals: RefCell<Imported>,
+}
+
+impl Run<'_> {
+    fn report_incomplete(&self, persistence_id: &PersistenceId, why: &str) {
+        self.totals.borrow_mut().incomplete_journals += 1;
+        self.observer.incomplete(persistence_id, why);
+    }
+}
+
+/// Imports all of `inputs`. Within a journal, their sequence numbers must increase.
+///
+/// # Errors
+/// The first error of the input or of the cluster. The import is safe to repeat.
+pub async fn import(
+    inputs: impl Stream<Item = anyhow::Result<Input>>,
+    cairn: &Cairn,
+    settings: &ImportSettings,
+    observer: &dyn Observer,
+) -> anyhow::Result<Imported> {
+    let run = Run { cairn, shards: cairn.shards().await?, settings, observer, totals: RefCell::default() };
+    let ((window_sender, mut windows), (plan_sender, mut plans)) = (mpsc::channel(1), mpsc::channel(1));
+    let planning = async {
+        let (mut planner, plan_sender) = (Planner::new(&run), plan_sender);
+        while let Some(window) = windows.recv().await {
+            plan_sender.send(planner.plan(window).await?).await?;
+        }
+        anyhow::Ok(())
+    };
+    let storing = async {
+        let store = Store::new(&run);
+        while let Some(plan) = plans.recv().await {
+            store.store(plan).await?;
+            observer.progressed(&run.totals.borrow());
+        }
+        anyhow::Ok(())
+    };
+    tokio::try_join!(biased; storing, planning, read_windows(inputs, settings.window_inputs_max, window_sender))?;
+    Ok(run.totals.take())
+}
+
+/// Sends a window when it is full, or when the input pauses and the next stage is free.
+async fn read_windows(
+    inputs: impl Stream<Item = anyhow::Result<Input>>,
+    inputs_max: usize,
+    windows: mpsc::Sender<Vec<Input>>,
+) -> anyhow::Result<()> {
+    let mut inputs = std::pin::pin!(inputs);
+    let (mut window, mut bytes, mut has_ended) = (Vec::new(), 0, false);
+    loop {
+        tokio::select! {
+            biased;
+            next = inputs.try_next(), if !has_ended && window.len() < inputs_max && bytes < WINDOW_BYTES_MAX => match next? {
+                Some(input) => {
+                    if let Input::Write(write) = &input {
+                        bytes += write.bytes + write.events.len() * size_of::<Event>();
+                    }
+                    window.push(input);
+                }
+                None => has_ended = true,
+            },
+            permit = windows.reserve(), if !window.is_empty() => {
+                permit?.send(std::mem::take(&mut window));
+                bytes = 0;
+            }
+            else => return Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

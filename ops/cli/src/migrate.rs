@@ -1,0 +1,297 @@
+//! Migration from PostgreSQL. A run reads the [source](source) as of one moment, copies what the cluster lacks, and [compares](verify).
+//!
+//! Invariants
+//! - A run keeps no state of its own. It finds where to continue from both sides, so it can be interrupted at any time.
+//! - Events are stored in the source's order, and only up to a point below which no transaction can still commit.
+//! - Only journals whose writer is this source's are changed.
+
+mod journals;
+pub mod offsets;
+mod rows;
+pub mod schema;
+pub mod source;
+mod verify;
+
+use std::cell::Cell;
+
+use anyhow::Context;
+use cairn_client::{Cairn, Error, NewSnapshot};
+use cairn_machine::{Criteria, Event, Origin, PersistenceId, SequenceNumber, StoredEvent};
+use futures::{Stream, TryStreamExt, stream};
+use indicatif::ProgressBar;
+use serde::Serialize;
+use sqlx::AssertSqlSafe;
+
+use crate::exit::{Exit, ExitError};
+use crate::import::snapshots::{self, Found};
+use crate::import::{self, ImportSettings, Imported, Input, InputDeletion, InputWrite, difference};
+use crate::progress;
+use journals::{Journals, Pair};
+use schema::{Layout, STATE, STATE_DELETED};
+use source::Source;
+
+/// Journals that are read concurrently. Each may buffer a page of events.
+const READS_MAX: usize = 128;
+/// Journals for which one query finds the first missing event.
+const JOURNALS_PER_QUERY: usize = 10_000;
+
+/// The result of a run. The names are a stable interface.
+#[derive(Debug, Serialize)]
+pub struct Migrated {
+    layout: Layout,
+    tables: String,
+    events_stored: u64,
+    durable_states_stored: u64,
+    snapshots_stored: u64,
+    snapshots_deleted: u64,
+    old_snapshots_left_out: u64,
+    journals_with_new_deletions: u64,
+    journals_compared: u64,
+    events_compared: u64,
+    /// Journals in which the two sides differ.
+    pub different_journals: u64,
+    /// Events and durable states that were written after the point.
+    pub left_for_next_run: u64,
+    /// Places where a shard's order departs from the source's.
+    pub out_of_order: u64,
+}
+
+/// What a first look at both sides finds.
+#[derive(Default)]
+struct Survey {
+    /// No missing event has a lower key.
+    first_key: Option<i64>,
+    is_unordered: bool,
+    /// An upper bound, because numbers may have gaps.
+    missing_events: u64,
+    journals: u64,
+    states: u64,
+    snapshots: u64,
+    snapshots_left_out: u64,
+    later_rows: u64,
+}
+
+struct Run<'a> {
+    source: &'a Source,
+    cairn: &'a Cairn,
+    /// The query for events, with keys that never decrease within a journal.
+    events: String,
+    survey: Survey,
+}
+
+/// Brings the cluster up to the source's point. Differences that remain are printed and counted. Journals that the source lacks
+/// entirely need `deletes_missing`, because a clone of the database has the same identity.
+///
+/// # Errors
+/// If either side fails, the cluster has other writers, or Cairn cannot store a row. The run is safe to repeat.
+pub async fn migrate(source: &Source, cairn: &Cairn, deletes_missing: bool) -> anyhow::Result<Migrated> {
+    let mut journals = Journals::open(source).await?;
+    let survey =
+        shown(progress::spinner("survey"), async |_| survey(source, cairn, &mut journals, deletes_missing).await).await?;
+    let events = &source.schema.events;
+    let run =
+        Run { source, cairn, events: if survey.is_unordered { rows::with_due_keys(events) } else { events.clone() }, survey };
+    let Survey { missing_events, states, snapshots, journals: count, .. } = run.survey;
+    let events = shown(progress::bar("events", missing_events), async |bar| run.copy_events(bar).await).await?;
+    let states = shown(progress::bar("states", states), async |bar| run.copy_states(bar).await).await?;
+    let deleted = shown(progress::bar("deletions", count), async |bar| run.delete(&mut journals, bar).await).await?;
+    let snapshots_stored = shown(progress::bar("snapshots", snapshots), async |bar| run.copy_snapshots(bar).await).await?;
+    let verified = shown(progress::bar("compare", count), async |bar| verify::verify(&run, &mut journals, bar).await).await?;
+    Ok(Migrated {
+        layout: source.schema.layout,
+        tables: Vec::from_iter(source.schema.tables.iter().map(|table| &*table.name)).join(", "),
+        events_stored: events.stored,
+        durable_states_stored: states.stored,
+        snapshots_stored,
+        snapshots_deleted: deleted.snapshots.get(),
+        old_snapshots_left_out: run.survey.snapshots_left_out,
+        journals_with_new_deletions: deleted.journals.get(),
+        journals_compared: verified.journals,
+        events_compared: verified.events,
+        different_journals: verified.different_journals,
+        left_for_next_run: run.survey.later_rows,
+        out_of_order: events.out_of_order,
+    })
+}
+
+/// Shows `bar` during a stage.
+async fn shown<T>(bar: ProgressBar, stage: impl AsyncFnOnce(&ProgressBar) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let result = stage(&bar).await;
+    bar.finish_and_clear();
+    result
+}
+
+/// Changes nothing, so a refusal comes before the first write.
+async fn survey(source: &Source, cairn: &Cairn, journals: &mut Journals, deletes_missing: bool) -> anyhow::Result<Survey> {
+    let (mut survey, mut reader) = (Survey::default(), source.reader().await?);
+    let query = format!(
+        "SELECT min(key) FROM ({}) e JOIN unnest($1::text[], $2::int8[]) AS copied (id, highest) USING (id) WHERE number > highest",
+        source.schema.events
+    );
+    let mut groups = journals.pairs(cairn).await?.try_chunks(JOURNALS_PER_QUERY);
+    while let Some(pairs) = groups.try_next().await.map_err(|error| error.1)? {
+        let (mut ids, mut numbers, mut keys) = (Vec::new(), Vec::new(), Vec::from_iter(survey.first_key));
+        for pair in &pairs {
+            let (summary, highest) = (&pair.source, pair.head().highest);
+            if let Some(listing) = pair.target.as_ref().filter(|_| !summary.exists && !deletes_missing)
+                && (listing.snapshots > 0 || !missing_deletion(cairn, pair).await?.is_empty())
+            {
+                let message = format!(
+                    "the source has no row of {:?}, which an earlier run copied; if this is the same database and the application \
+                     has removed it, pass --delete-missing",
+                    pair.id
+                );
+                return Err(ExitError::new(Exit::Rejected, message).into());
+            }
+            if highest < summary.last {
+                survey.missing_events += summary.last.0 - highest.max(summary.removed_to).0;
+                if highest < summary.first {
+                    keys.push(summary.first_key);
+                } else {
+                    ids.push(pair.id.as_str());
+                    numbers.push(highest.to_wire());
+                }
+            }
+            survey.is_unordered |= summary.is_unordered;
+            survey.journals += 1;
+            survey.states += u64::from(summary.is_state);
+            survey.snapshots += summary.snapshots.len() as u64;
+            survey.snapshots_left_out += summary.snapshots_left_out;
+            survey.later_rows += summary.later_rows;
+        }
+        if !ids.is_empty() {
+            keys.push(sqlx::query_scalar(AssertSqlSafe(&*query)).bind(ids).bind(numbers).fetch_one(&mut reader).await?);
+        }
+        survey.first_key = keys.into_iter().min();
+    }
+    Ok(survey)
+}
+
+#[derive(Default)]
+struct Deleted {
+    journals: Cell<u64>,
+    snapshots: Cell<u64>,
+}
+
+impl Run<'_> {
+    async fn import(&self, inputs: impl Stream<Item = anyhow::Result<Input>>, bar: &ProgressBar) -> anyhow::Result<Imported> {
+        let settings =
+            ImportSettings { writer: self.source.writer.clone(), appends: true, stores_origins: true, ..ImportSettings::new() };
+        import::import(inputs, self.cairn, &settings, bar).await
+    }
+
+    async fn copy_events(&self, bar: &ProgressBar) -> anyhow::Result<Imported> {
+        let Some(first_key) = self.survey.first_key else { return Ok(Imported::default()) };
+        let mut reader = self.source.reader().await?;
+        let writes = rows::writes(&mut reader, &self.events, first_key..=self.source.point.events, rows::IN_ORDER);
+        self.import(writes.inspect_ok(|_| bar.inc(1)).map_ok(Input::Write), bar).await.context("copy the events")
+    }
+
+    async fn copy_states(&self, bar: &ProgressBar) -> anyhow::Result<Imported> {
+        let mut reader = self.source.reader().await?;
+        self.import(self.changed_states(&mut reader, bar).map_ok(Input::Write), bar).await.context("copy the durable states")
+    }
+
+    /// The durable states that the cluster lacks. One that was deleted and created again gets the cluster's next revision.
+    fn changed_states(
+        &self,
+        reader: &mut sqlx::PgConnection,
+        bar: &ProgressBar,
+    ) -> impl Stream<Item = anyhow::Result<InputWrite>> {
+        let states = rows::writes(reader, &self.source.schema.states, i64::MIN + 1..=self.source.point.states, rows::IN_ORDER);
+        let compare = move |mut state: InputWrite| async move {
+            bar.inc(1);
+            if let Some(last) = last_event(self.cairn, &state.persistence_id).await?
+                && last.event.sequence_number >= state.first()
+            {
+                state.events[0].sequence_number = last.event.sequence_number;
+                if difference(&last, &state.events[0], &state.origins[0]).is_none() {
+                    return Ok(None);
+                }
+                state.events[0].sequence_number.0 += 1;
+            }
+            Ok(Some(state))
+        };
+        states.map_ok(compare).try_buffered(READS_MAX).try_filter_map(|changed| std::future::ready(Ok(changed)))
+    }
+
+    /// Deletes the events and snapshots that the source has deleted.
+    async fn delete(&self, journals: &mut Journals, bar: &ProgressBar) -> anyhow::Result<Deleted> {
+        let totals = Deleted::default();
+        let deleted = &totals;
+        let prepare = |pair: Pair| async move {
+            bar.inc(1);
+            let journal = self.cairn.journal_of(pair.id.clone());
+            match &pair.target {
+                // A snapshot alone would not make the journal this source's.
+                None if !pair.source.snapshots.is_empty() => drop(journal.claim_as(self.source.writer.clone()).await?),
+                Some(listing) if listing.snapshots > 0 => {
+                    for stored in journal.snapshots(Criteria::LATEST).await? {
+                        if pair.source.snapshots.binary_search(&stored.sequence_number).is_err() {
+                            journal.delete_snapshot(stored.sequence_number, None).await?;
+                            deleted.snapshots.update(|count| count + 1);
+                        }
+                    }
+                }
+                _ => {}
+            }
+            let inputs = missing_deletion(self.cairn, &pair).await?;
+            deleted.journals.update(|count| count + u64::from(!inputs.is_empty()));
+            anyhow::Ok(stream::iter(inputs.into_iter().map(Ok)))
+        };
+        let inputs = journals.pairs(self.cairn).await?.map_ok(prepare).try_buffered(READS_MAX).try_flatten();
+        self.import(inputs, bar).await.context("apply the deletions")?;
+        Ok(totals)
+    }
+
+    /// Returns how many were new or changed.
+    async fn copy_snapshots(&self, bar: &ProgressBar) -> anyhow::Result<u64> {
+        let (mut reader, mut stored) = (self.source.reader().await?, 0);
+        let copy = async |id: PersistenceId, snapshot: NewSnapshot| {
+            let (journal, number) = (self.cairn.journal_of(id.clone()), snapshot.sequence_number);
+            let is_new = snapshots::compare(&journal, &snapshot).await? != Found::Same;
+            if is_new {
+                journal.save_snapshot(snapshot).await.with_context(|| format!("copy snapshot {number} of {id:?}"))?;
+            }
+            bar.inc(1);
+            Ok(is_new)
+        };
+        let all = rows::snapshots(&mut reader, &self.source.schema.snapshots);
+        snapshots::for_each(all, copy, |is_new| stored += u64::from(is_new)).await?;
+        Ok(stored)
+    }
+}
+
+async fn last_event(cairn: &Cairn, id: &PersistenceId) -> Result<Option<StoredEvent>, Error> {
+    cairn.journal_of(id.clone()).read(..).last(1).start().next().await
+}
+
+/// What gives a journal the source's deletion marks and highest number. It is empty if the journal has them.
+async fn missing_deletion(cairn: &Cairn, pair: &Pair) -> anyhow::Result<Vec<Input>> {
+    let (source, head, mut inputs) = (&pair.source, pair.head(), Vec::new());
+    let (mut deleted_to, mut removed_to) = (source.deleted_to, source.removed_to);
+    let earlier_revisions = SequenceNumber(head.highest.0.saturating_sub(1));
+    if source.later_rows > 0 {
+        // The marks may cover events that are not copied yet.
+        return Ok(inputs);
+    } else if source.is_state {
+        (deleted_to, removed_to) = (earlier_revisions, earlier_revisions);
+    } else if source.last.max(deleted_to).0 == 0 && head.removed_to < head.highest {
+        // The source has removed all rows.
+        removed_to = match last_event(cairn, &pair.id).await?.map(|last| last.event) {
+            Some(last) if last.adapter_manifest == STATE_DELETED => earlier_revisions,
+            Some(Event { adapter_manifest, tags, .. }) if adapter_manifest == STATE => {
+                let (sequence_number, adapter_manifest) = (SequenceNumber(head.highest.0 + 1), STATE_DELETED.to_owned());
+                let deletion = Event { sequence_number, adapter_manifest, tags, ..Event::default() };
+                inputs.push(Input::Write(InputWrite::new(pair.id.clone(), vec![deletion], vec![Origin::default()])?));
+                head.highest
+            }
+            _ => head.highest,
+        };
+        deleted_to = removed_to;
+    }
+    if head.deleted_to < deleted_to || head.removed_to < removed_to {
+        inputs.push(Input::Deletion(InputDeletion { persistence_id: pair.id.clone(), deleted_to, removed_to }));
+    }
+    Ok(inputs)
+}

@@ -1,0 +1,184 @@
+//! The source database, as of one moment, with a point in its order below which no transaction can still commit.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use cairn_machine::WriterId;
+use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection, raw_sql};
+use tokio::time::{sleep, timeout};
+use url::Url;
+
+use super::schema::{Layout, Schema, Table, TableNames};
+use crate::exit::{Exit, ExitError};
+
+/// The start of every migration's writer id.
+pub const WRITER_PREFIX: &str = "cairn-migrate-";
+/// The library ignores unknown parameters, so a misspelled one could turn off TLS.
+const PARAMETERS: &[&str] = &[
+    "sslmode",
+    "sslrootcert",
+    "sslcert",
+    "sslkey",
+    "host",
+    "hostaddr",
+    "port",
+    "dbname",
+    "user",
+    "password",
+    "application_name",
+    "options",
+];
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Without `row_security`, a policy would hide rows silently.
+const SETTINGS: &str =
+    "SET LOCAL statement_timeout = 0; SET LOCAL idle_in_transaction_session_timeout = 0; SET LOCAL row_security = off";
+const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
+
+/// Parses a connection URL. The error does not quote it, because it may have a password.
+///
+/// # Errors
+/// If it is invalid.
+pub fn parse_url(text: &str) -> Result<PgConnectOptions, ExitError> {
+    let invalid = |why: &str| ExitError::input(format!("the URL {why}; write postgres://USER@HOST:PORT/DATABASE?sslmode=MODE"));
+    let url = Url::parse(text).map_err(|error| invalid(&format!("is invalid ({error})")))?;
+    if !matches!(url.scheme(), "postgres" | "postgresql") {
+        return Err(invalid("does not start with postgres://"));
+    }
+    if url.query_pairs().any(|(name, _)| !PARAMETERS.contains(&&*name)) {
+        return Err(ExitError::input(format!("the URL has an unknown parameter; use only {}", PARAMETERS.join(", "))));
+    }
+    if let Ok(mode) = std::env::var("PGSSLMODE") {
+        mode.parse::<PgSslMode>().map_err(|error| ExitError::input(format!("PGSSLMODE: {error}")))?;
+    }
+    PgConnectOptions::from_url(&url).map_err(|error| invalid(&format!("is invalid ({error})")))
+}
+
+/// The last key of events and of durable states that a run copies.
+#[derive(Clone, Copy, Debug)]
+pub struct Point {
+    /// For events.
+    pub events: i64,
+    /// For durable states.
+    pub states: i64,
+}
+
+/// An open source.
+pub struct Source {
+    /// Its plugin's tables.
+    pub schema: Schema,
+    /// All its tables.
+    pub tables: Vec<Table>,
+    /// The id with which its journals are written. It tells this source from all others.
+    pub writer: WriterId,
+    /// Up to where its order is final.
+    pub point: Point,
+    options: PgConnectOptions,
+    deadline: Duration,
+    snapshot: String,
+    /// Its transaction keeps the snapshot valid.
+    _exporter: PgConnection,
+}
+
+impl Source {
+    /// Connects, finds the tables, and waits up to `deadline` for the transactions that could still commit below the point.
+    ///
+    /// # Errors
+    /// If any of these fails.
+    pub async fn open(options: PgConnectOptions, names: &TableNames, deadline: Duration) -> anyhow::Result<Self> {
+        let mut connection = connect(&options, deadline).await?;
+        let identity = "SELECT system_identifier || '/' || current_database(), pg_is_in_recovery() FROM pg_control_system()";
+        let (mut identity, is_standby): (String, bool) = sqlx::query_as(identity).fetch_one(&mut connection).await?;
+        if is_standby {
+            Err(ExitError::input("the database is a standby, which cannot tell what may still commit; connect to the primary"))?;
+        }
+        let tables = Table::all(&mut connection).await?;
+        let schema = Schema::find(&tables, names)?;
+        identity.extend(schema.tables.iter().flat_map(|table| ["/", &table.name]));
+        let writer = WriterId::new(format!("{WRITER_PREFIX}{:016x}", xxhash_rust::xxh3::xxh3_64(identity.as_bytes())))?;
+        let point = find_point(&mut connection, &schema, deadline).await?;
+        raw_sql(AssertSqlSafe(format!("{BEGIN}; {SETTINGS}"))).execute(&mut connection).await?;
+        let snapshot = sqlx::query_scalar("SELECT quote_literal(pg_export_snapshot())").fetch_one(&mut connection).await?;
+        Ok(Self { schema, tables, writer, point, options, deadline, snapshot, _exporter: connection })
+    }
+
+    /// Opens a connection that sees the same moment as all others. Each can stream one query at a time.
+    ///
+    /// # Errors
+    /// If connecting fails.
+    pub async fn reader(&self) -> anyhow::Result<PgConnection> {
+        let mut connection = connect(&self.options, self.deadline).await?;
+        let begin = format!("{BEGIN}; SET TRANSACTION SNAPSHOT {}; {SETTINGS}", self.snapshot);
+        raw_sql(AssertSqlSafe(begin)).execute(&mut connection).await?;
+        Ok(connection)
+    }
+}
+
+async fn connect(options: &PgConnectOptions, deadline: Duration) -> anyhow::Result<PgConnection> {
+    let connected =
+        timeout(deadline, options.connect()).await.unwrap_or_else(|_| Err(std::io::Error::other("no response").into()));
+    connected.map_err(explain).with_context(|| format!("connect to {}:{}", options.get_host(), options.get_port()))
+}
+
+/// Gives a database error its exit code. A broken pipe would otherwise count as closed output, which is a success.
+pub fn explain(error: sqlx::Error) -> ExitError {
+    let (exit, message) = match error {
+        // Lost connections, exhausted resources and shutdowns.
+        sqlx::Error::Database(error) if error.code().is_some_and(|code| matches!(code.get(..2), Some("08" | "53" | "57"))) => {
+            (Exit::Unavailable, error.message().to_owned())
+        }
+        sqlx::Error::Database(error) => (Exit::Input, error.message().to_owned()),
+        sqlx::Error::Io(error) if error.kind() != std::io::ErrorKind::InvalidData => (Exit::Unavailable, error.to_string()),
+        other => (Exit::Input, other.to_string()),
+    };
+    ExitError::new(exit, format!("PostgreSQL: {message}"))
+}
+
+/// A row takes its number from a sequence while its table is locked, but its time from the start of its transaction.
+async fn find_point(connection: &mut PgConnection, schema: &Schema, deadline: Duration) -> anyhow::Result<Point> {
+    let is_by_time = schema.layout == Layout::R2dbc;
+    let last_key = |rows: &str| match is_by_time {
+        true => "(extract(epoch FROM now())::numeric * 1000000)::int8".to_owned(),
+        false => format!("(SELECT coalesce(max(key), 0) FROM ({rows}) r)"),
+    };
+    let query = format!("SELECT {}, {}", last_key(&schema.events), last_key(&schema.states));
+    let (events, states) = sqlx::query_as(AssertSqlSafe(query)).fetch_one(&mut *connection).await.context("read the journal")?;
+    // A prepared transaction has no process, and changes its virtual id.
+    let open = "SELECT DISTINCT virtualtransaction, pid FROM pg_locks LEFT JOIN pg_stat_activity USING (pid),
+            (SELECT oid AS this FROM pg_database WHERE datname = current_database()) d
+        WHERE pid IS DISTINCT FROM pg_backend_pid() AND (
+            (database = this AND relation = ANY($1) AND mode = 'RowExclusiveLock' AND (pid IS NULL OR usesysid IS NOT NULL))
+            OR ($2 AND locktype = 'virtualxid' AND datid = this AND usesysid IS NOT NULL))";
+    let oids = Vec::from_iter(schema.tables.iter().map(|table| table.oid));
+    let mut list =
+        async || sqlx::query_as::<_, (String, Option<i32>)>(open).bind(&oids).bind(is_by_time).fetch_all(&mut *connection).await;
+    let mut awaited = list().await?;
+    let waiting = async {
+        while !awaited.is_empty() {
+            sleep(POLL_INTERVAL).await;
+            awaited = list().await?.into_iter().filter(|open| open.1.is_none() || awaited.contains(open)).collect();
+        }
+        anyhow::Ok(Point { events, states })
+    };
+    if let Ok(point) = timeout(deadline, waiting).await {
+        return point;
+    }
+    let holder =
+        awaited[0].1.map_or("a prepared transaction".to_owned(), |pid| format!("the transaction of PostgreSQL process {pid}"));
+    Err(ExitError::new(Exit::Unavailable, format!("{holder} is still open and may add events; end it, or raise --deadline"))
+        .into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::ErrorKind;
+
+    use super::*;
+
+    #[test]
+    fn lost_connection_can_be_retried_and_a_bad_certificate_cannot() {
+        let exits = [ErrorKind::BrokenPipe, ErrorKind::UnexpectedEof, ErrorKind::InvalidData]
+            .map(|kind| explain(sqlx::Error::Io(kind.into())).exit);
+        assert_eq!(exits, [Exit::Unavailable, Exit::Unavailable, Exit::Input]);
+    }
+}
