@@ -36,6 +36,21 @@ public abstract class QueryTests(SharedCluster shared, ITestOutputHelper output,
     }
 
     [Fact]
+    public async Task Offset_for_a_time_precedes_the_first_event_at_or_after_it()
+    {
+        var id = NewId(0);
+        await WriteAsync(id, 1, Marked("a"));
+        var first = (await AllAsync(Queries.CurrentEventsByTag(Tag)))[0].Timestamp;
+        await Eventually.HoldsAsync("the clock has advanced", () => DateTime.UtcNow.Ticks > first + TimeSpan.TicksPerMillisecond);
+        await WriteAsync(id, 2, Marked("b"));
+        async Task<object[]> SinceAsync(long ticks) =>
+            await EventsAsync(Queries.CurrentEventsByTag(Tag, await Queries.OffsetAtAsync(new DateTimeOffset(ticks, TimeSpan.Zero))));
+        Assert.Equal(["a", "b"], await SinceAsync(first));
+        Assert.Equal(["b"], await SinceAsync(first + TimeSpan.TicksPerMicrosecond));
+        Assert.Empty(await SinceAsync(DateTime.MaxValue.Ticks));
+    }
+
+    [Fact]
     public async Task Live_queries_get_new_events_and_ids()
     {
         var (id, other) = (NewId(0), NewId(1));

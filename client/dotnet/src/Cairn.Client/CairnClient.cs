@@ -116,6 +116,14 @@ public sealed partial class CairnClient(ClientSettings settings, Action<string>?
     public IAsyncEnumerable<SubscribeResponse> SubscribeAsync(SubscribeRequest request, CancellationToken cancellation = default) =>
         Subscription(request.Tag, cancellation).StreamAsync(new SubscribeResumption(request.Clone()));
 
+    /// <summary>Finds the point just before the first event at or after <paramref name="time"/>.</summary>
+    public Task<OffsetAtResponse> OffsetAtAsync(DateTimeOffset time, CancellationToken cancellation = default)
+    {
+        var request = new OffsetAtRequest { TimeMicros = (time - DateTimeOffset.UnixEpoch).Ticks / TimeSpan.TicksPerMicrosecond };
+        var operation = new Operation(_connections, Timeout, "offset for a time", null, isCommand: false, cancellation);
+        return operation.RunAsync(() => operation.Connection.Streams.OffsetAtAsync(request, operation.Options).ResponseAsync);
+    }
+
     /// <summary>Reads the status of a member that has data in every shard, and so knows the cluster's ancestors.</summary>
     public Task<StatusResponse> StatusAsync(CancellationToken cancellation = default) =>
         StatusAsync(

@@ -57,6 +57,13 @@ public sealed class CairnReadJournal :
     public Source<EventEnvelope, NotUsed> CurrentAllEvents(Offset? offset = null) =>
         Events(() => _deliveries.AcrossIdsAsync("", offset, true));
 
+    /// <summary>
+    /// The offset just before the first event at or after a time, for a query by tag or of all events. Where imported times are not in
+    /// order, earlier events can follow it.
+    /// </summary>
+    public Task<Offset> OffsetAtAsync(DateTimeOffset time, CancellationToken cancellation = default) =>
+        _deliveries.OffsetAtAsync(time, cancellation);
+
     /// <summary>Each id that has ever had an event, once, and then new ones.</summary>
     public Source<string, NotUsed> PersistenceIds() => Ids(current: false);
 

@@ -32,6 +32,13 @@ internal sealed class Deliveries(QuerySettings settings)
     public IAsyncEnumerable<IEnumerable<Delivery>> AcrossIdsAsync(string tag, Offset? offset, bool current) =>
         settings.OffsetType == OffsetType.Sequence ? InOrderAsync(tag, offset, current) : AcrossShardsAsync(tag, offset, current);
 
+    public async Task<Offset> OffsetAtAsync(DateTimeOffset time, CancellationToken cancellation)
+    {
+        var lineage = settings.OffsetType == OffsetType.Sequence ? await OneShardAsync(cancellation).ConfigureAwait(false) : null;
+        var found = await _client.OffsetAtAsync(time, cancellation).ConfigureAwait(false);
+        return lineage is null ? new CairnOffset(found.Offset) : lineage.OffsetAt(found.Positions[0]);
+    }
+
     public async IAsyncEnumerable<IReadOnlyList<int>> ShardsAsync([EnumeratorCancellation] CancellationToken cancellation)
     {
         yield return [.. Enumerable.Range(0, (await LineageAsync(cancellation).ConfigureAwait(false)).Shards)];
@@ -53,6 +60,16 @@ internal sealed class Deliveries(QuerySettings settings)
 
     private async ValueTask<Lineage> LineageAsync(CancellationToken cancellation) =>
         _lineage ??= new Lineage(await _client.StatusAsync(cancellation).ConfigureAwait(false));
+
+    private async ValueTask<Lineage> OneShardAsync(CancellationToken cancellation)
+    {
+        var lineage = await LineageAsync(cancellation).ConfigureAwait(false);
+        return lineage.Shards == 1
+            ? lineage
+            : throw new NotSupportedException(
+                $"The cluster has {lineage.Shards} shards, so its events have no single order for Sequence offsets. Use a cluster of one "
+                + "shard, or set offset-type = opaque in the read journal's section");
+    }
 
     /// <summary>Only its events tell what a journal holds. A durable state always has one.</summary>
     private async Task<bool> IsDurableStateAsync(string persistenceId, CancellationToken cancellation)
@@ -77,13 +94,7 @@ internal sealed class Deliveries(QuerySettings settings)
     private async IAsyncEnumerable<IEnumerable<Delivery>> InOrderAsync(
         string tag, Offset? offset, bool current, [EnumeratorCancellation] CancellationToken cancellation = default)
     {
-        var lineage = await LineageAsync(cancellation).ConfigureAwait(false);
-        if (lineage.Shards > 1)
-        {
-            throw new NotSupportedException(
-                $"The cluster has {lineage.Shards} shards, so its events have no single order for Sequence offsets. Use a cluster of one "
-                + "shard, or set offset-type = opaque in the read journal's section");
-        }
+        var lineage = await OneShardAsync(cancellation).ConfigureAwait(false);
         var after = offset is FromEnd fromEnd
             ? await PositionBeforeLastAsync(fromEnd.Count, tag, cancellation).ConfigureAwait(false)
             : lineage.PositionOf(offset, settings.ForeignOffsetsResumeAt);

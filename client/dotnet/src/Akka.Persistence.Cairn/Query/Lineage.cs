@@ -50,8 +50,8 @@ internal sealed class Lineage
         if (value >> (PositionBits + HashBits) == 0)
         {
             return foreignResumesAt ?? throw new InvalidOffsetException(
-                $"Offset {value} is from another plugin. Rebuild the projection from NoOffset, or, if it had processed all migrated "
-                + "events, set foreign-offsets-resume-at to their last position");
+                $"Offset {value} is from another plugin. Convert it with `cairn migrate offsets`, rebuild the projection from NoOffset, or, "
+                + "if it had processed all migrated events, set foreign-offsets-resume-at to their last position");
         }
         var (prefix, position) = (value & ~PositionMask, value & PositionMask);
         if (prefix == _prefix)

@@ -14,6 +14,7 @@ import cairn.api.v1.JournalGrpc;
 import cairn.api.v1.ListRequest;
 import cairn.api.v1.ListResponse;
 import cairn.api.v1.LoadRequest;
+import cairn.api.v1.OffsetAtRequest;
 import cairn.api.v1.PipelineRequest.Request;
 import cairn.api.v1.PipelineResponse.Response;
 import cairn.api.v1.ReadRequest;
@@ -32,12 +33,14 @@ import cairn.api.v1.WriteRequest;
 import cairn.api.v1.WriteResponse;
 import com.google.protobuf.ByteString;
 import java.time.Duration;
+import java.time.Instant;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.Executor;
 import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 import java.util.function.Function;
@@ -233,6 +236,19 @@ public final class CairnClient implements AutoCloseable {
                 JournalGrpc.getListMethod(),
                 request,
                 responses -> attempt.succeed(responses.getFirst())));
+  }
+
+  /** The offset of a subscription just before the first event at or after a time. */
+  public CompletionStage<ByteString> offsetAt(Instant time) {
+    long micros = TimeUnit.MICROSECONDS.convert(Duration.between(Instant.EPOCH, time));
+    return scheduler.run(
+        () -> "Cairn offset for a time",
+        attempt ->
+            ShortCall.send(
+                attempt,
+                StreamsGrpc.getOffsetAtMethod(),
+                OffsetAtRequest.newBuilder().setTimeMicros(micros).build(),
+                responses -> attempt.succeed(responses.getFirst().getOffset())));
   }
 
   /** Reads one node's view of the cluster. */

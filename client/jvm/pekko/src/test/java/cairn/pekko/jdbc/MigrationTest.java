@@ -4,20 +4,18 @@ import static cairn.pekko.support.JournalDriver.tagged;
 import static cairn.testing.Eventually.await;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
-import static org.junit.jupiter.api.Assertions.assertThrows;
-import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import cairn.pekko.query.javadsl.CairnReadJournal;
 import cairn.pekko.support.Fixture;
 import cairn.pekko.support.JournalDriver;
 import cairn.pekko.support.Log;
+import cairn.pekko.support.Session;
 import cairn.testing.Eventually;
-import cairn.testing.TestCluster;
+import com.typesafe.config.ConfigFactory;
 import java.io.IOException;
-import java.nio.file.Files;
-import java.nio.file.Path;
 import java.util.List;
 import java.util.Optional;
+import java.util.function.Supplier;
 import java.util.stream.IntStream;
 import org.apache.pekko.actor.testkit.typed.javadsl.ActorTestKit;
 import org.apache.pekko.actor.typed.ActorRef;
@@ -27,10 +25,15 @@ import org.apache.pekko.persistence.state.DurableStateStoreRegistry;
 import org.apache.pekko.persistence.state.javadsl.DurableStateUpdateStore;
 import org.apache.pekko.persistence.state.javadsl.GetObjectResult;
 import org.apache.pekko.persistence.typed.javadsl.RetentionCriteria;
+import org.apache.pekko.projection.ProjectionBehavior;
+import org.apache.pekko.projection.ProjectionId;
+import org.apache.pekko.projection.eventsourced.EventEnvelope;
+import org.apache.pekko.projection.eventsourced.javadsl.EventSourcedProvider;
+import org.apache.pekko.projection.jdbc.javadsl.JdbcHandler;
+import org.apache.pekko.projection.jdbc.javadsl.JdbcProjection;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
-import org.junit.jupiter.api.io.TempDir;
 
 /** Follows the migration steps of the manual, from a real PostgreSQL. */
 @Tag("manual")
@@ -38,7 +41,13 @@ class MigrationTest {
   private static final List<String> IDS =
       IntStream.range(0, 40).mapToObj(n -> "cart|Zürich \"\\" + n * 7919).toList();
 
-  @RegisterExtension static final Fixture fixture = new Fixture("");
+  private static final String PROJECTIONS =
+      """
+      pekko.projection.jdbc.dialect = postgres-dialect
+      pekko.projection.jdbc.blocking-jdbc-dispatcher.thread-pool-executor.fixed-pool-size = 4
+      """;
+
+  @RegisterExtension static final Fixture fixture = new Fixture(PROJECTIONS);
 
   /** Every other actor deletes the events that its snapshots cover. */
   private static List<ActorRef<Log.Append>> spawnAll(ActorTestKit kit) {
@@ -55,29 +64,58 @@ class MigrationTest {
         .getDurableStateStoreFor(DurableStateUpdateStore.class, plugin);
   }
 
-  private static String export(Postgres postgres, String name) {
-    return postgres.psql(
-        "-f", TestCluster.checkout().resolve("client/jvm/migration/" + name + ".sql").toString());
+  private static List<String> count(
+      ActorTestKit kit, List<ActorRef<Log.Append>> actors, int from, int to) {
+    var counting = actors.stream().map(actor -> Log.count(kit.system(), actor, from, to)).toList();
+    return counting.stream().map(Eventually::await).toList();
+  }
+
+  /** Runs the stock projection until it has seen event {@code last} of every actor. */
+  private static void project(ActorTestKit kit, Postgres postgres, String plugin, int last) {
+    Supplier<Session> session = () -> new Session(postgres::connect);
+    await(JdbcProjection.createTablesIfNotExists(session, kit.system()));
+    JdbcHandler<EventEnvelope<String>, Session> handler =
+        JdbcHandler.fromFunction((open, event) -> {
+          open.see(event.persistenceId(), event.sequenceNr());
+        });
+    var source = EventSourcedProvider.<String>eventsByTag(kit.system(), plugin, "cart");
+    var id = ProjectionId.of("it's-carts", "all");
+    var projection =
+        kit.spawn(
+            ProjectionBehavior.create(
+                JdbcProjection.exactlyOnce(id, source, session, () -> handler, kit.system())));
+    String done = "SELECT count(*) FROM seen WHERE sequence_nr = " + last;
+    Eventually.holds("it has caught up", () -> postgres.query(done).equals("" + IDS.size()));
+    projection.tell(ProjectionBehavior.stopMessage());
+    kit.createTestProbe().expectTerminated(projection);
   }
 
   @Test
-  void actorsRecoverTheSameStateFromCairn(@TempDir Path dir) throws IOException {
+  void actorsAndTheirProjectionContinueAfterTwoRuns() throws IOException {
     try (Postgres postgres = new Postgres(0)) {
+      postgres.query("CREATE TABLE seen (id text, sequence_nr bigint)");
       ActorTestKit jdbc =
           ActorTestKit.create(
-              "jdbc", postgres.config().withFallback(Fixture.config(fixture.cluster())));
+              "jdbc",
+              postgres
+                  .config()
+                  .withFallback(ConfigFactory.parseString(PROJECTIONS))
+                  .withFallback(Fixture.config(fixture.cluster())));
       List<String> before;
       try {
-        before =
-            spawnAll(jdbc).stream()
-                .map(actor -> Log.count(jdbc.system(), actor, 1, 45))
-                .toList()
-                .stream()
-                .map(Eventually::await)
-                .toList();
+        var actors = spawnAll(jdbc);
+        // Each round is short, so that the projection sees the events before they are deleted.
+        for (int last = 9; last <= 36; last += 9) {
+          count(jdbc, actors, last - 8, last);
+          project(jdbc, postgres, "jdbc-read-journal", last);
+          if (last == 18) {
+            await(states(jdbc, "jdbc-durable-state-store").upsertObject("state", 1, "old", "x"));
+            fixture.cluster().run("migrate", "postgres", postgres.url());
+          }
+        }
+        before = count(jdbc, actors, 37, 45);
         new JournalDriver(jdbc.system(), "emptied").store("a", "b", "c").deleteTo(3);
         new JournalDriver(jdbc.system(), "tags").store(tagged("é".repeat(5000), "x", "y"), "");
-        await(states(jdbc, "jdbc-durable-state-store").upsertObject("state", 1, "old", "x"));
         await(states(jdbc, "jdbc-durable-state-store").upsertObject("state", 2, "new", "x"));
         Eventually.holds(
             "the actors have deleted events",
@@ -90,11 +128,11 @@ class MigrationTest {
         jdbc.shutdownTestKit();
       }
 
-      Path events = Files.writeString(dir.resolve("events.jsonl"), export(postgres, "events"));
-      Path snapshots =
-          Files.writeString(dir.resolve("snapshots.jsonl"), export(postgres, "snapshots"));
-      fixture.cluster().run("journal", "import", events.toString());
-      fixture.cluster().run("snapshot", "import", snapshots.toString());
+      fixture.cluster().run("migrate", "postgres", postgres.url());
+      postgres.query(fixture.cluster().run("migrate", "offsets", postgres.url(), "--of", "events"));
+      project(fixture.kit(), postgres, CairnReadJournal.IDENTIFIER, 45);
+      assertEquals(
+          "1800|1800", postgres.query("SELECT count(*), count(DISTINCT seen.*) FROM seen"));
 
       var queries =
           PersistenceQuery.get(fixture.system())
@@ -122,12 +160,6 @@ class MigrationTest {
           new GetObjectResult<>(Optional.of("new"), 2),
           await(states(fixture.kit(), "cairn.state").getObject("state")));
       await(states(fixture.kit(), "cairn.state").upsertObject("state", 3, "newer", "x"));
-
-      postgres.query("UPDATE durable_state SET persistence_id = 'tags'");
-      assertTrue(
-          assertThrows(IllegalStateException.class, () -> export(postgres, "events"))
-              .getMessage()
-              .contains("both events and a durable state"));
     }
   }
 

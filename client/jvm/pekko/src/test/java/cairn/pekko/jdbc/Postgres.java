@@ -10,6 +10,9 @@ import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.sql.Connection;
+import java.sql.DriverManager;
+import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.List;
 
@@ -88,7 +91,7 @@ final class Postgres implements AutoCloseable {
         name + ".log",
         "-w",
         "-o",
-        "-h 127.0.0.1 -k '' -p " + listenPort,
+        "-h 127.0.0.1 -k '' -N 200 -p " + listenPort,
         "start");
     running.add(name);
   }
@@ -118,6 +121,15 @@ final class Postgres implements AutoCloseable {
     return Processes.run(new ProcessBuilder(words));
   }
 
+  String url() {
+    return "postgres://postgres@127.0.0.1:" + port + "/postgres";
+  }
+
+  Connection connect() throws SQLException {
+    return DriverManager.getConnection(
+        "jdbc:postgresql://127.0.0.1:" + port + "/postgres?user=postgres");
+  }
+
   String query(String sql) {
     return psql("-At", "-c", sql).strip();
   }
@@ -134,6 +146,7 @@ final class Postgres implements AutoCloseable {
               db { driver = org.postgresql.Driver, user = postgres, url = "jdbc:postgresql://127.0.0.1:%s/postgres?reWriteBatchedInserts=true" }
             }
             jdbc-journal.slick = ${slick}
+            jdbc-read-journal.slick = ${slick}
             jdbc-snapshot-store.slick = ${slick}
             jdbc-durable-state-store.slick = ${slick}
             """

@@ -8,6 +8,7 @@ import cairn.pekko.query.CairnOffset;
 import cairn.pekko.query.javadsl.CairnReadJournal;
 import cairn.pekko.support.Fixture;
 import cairn.pekko.support.Log;
+import cairn.pekko.support.Session;
 import cairn.testing.Eventually;
 import java.sql.Connection;
 import java.sql.DriverManager;
@@ -33,7 +34,6 @@ import org.apache.pekko.projection.ProjectionBehavior;
 import org.apache.pekko.projection.ProjectionId;
 import org.apache.pekko.projection.eventsourced.javadsl.EventSourcedProvider;
 import org.apache.pekko.projection.javadsl.SourceProvider;
-import org.apache.pekko.projection.jdbc.JdbcSession;
 import org.apache.pekko.projection.jdbc.javadsl.JdbcHandler;
 import org.apache.pekko.projection.jdbc.javadsl.JdbcProjection;
 import org.junit.jupiter.api.BeforeAll;
@@ -61,7 +61,7 @@ class ProjectionTest {
 
   @BeforeAll
   static void createTables() throws SQLException {
-    await(JdbcProjection.createTablesIfNotExists(Session::new, fixture.system()));
+    await(JdbcProjection.createTablesIfNotExists(ProjectionTest::session, fixture.system()));
     try (Connection connection = DriverManager.getConnection(URL);
         Statement statement = connection.createStatement()) {
       // No unique key, so that a duplicate shows up.
@@ -135,6 +135,10 @@ class ProjectionTest {
     }
   }
 
+  private static Session session() {
+    return new Session(() -> DriverManager.getConnection(URL));
+  }
+
   private void check(String type, Supplier<List<ActorRef<ProjectionBehavior.Command>>> start) {
     List<String> ids = IntStream.range(0, ACTORS).mapToObj(n -> type + "|" + n * 7919).toList();
     var actors = ids.stream().map(id -> fixture.kit().spawn(new Log(id))).toList();
@@ -174,14 +178,19 @@ class ProjectionTest {
       String key, SourceProvider<Offset, E> source, Function<E, Row> toRow) {
     JdbcHandler<E, Session> handler =
         JdbcHandler.fromFunction((session, envelope) -> {
-          session.insert(toRow.apply(envelope));
+          Row row = toRow.apply(envelope);
+          session.see(row.persistenceId, row.sequenceNr);
           if (handled.incrementAndGet() % 50 == 0) {
             throw new IllegalStateException("a planned failure, which restarts the projection");
           }
         });
     var projection =
         JdbcProjection.exactlyOnce(
-                ProjectionId.of("test", key), source, Session::new, () -> handler, fixture.system())
+                ProjectionId.of("test", key),
+                source,
+                ProjectionTest::session,
+                () -> handler,
+                fixture.system())
             .withRestartBackoff(Duration.ofMillis(20), Duration.ofMillis(100), 0);
     return fixture.kit().spawn(ProjectionBehavior.create(projection));
   }
@@ -200,51 +209,6 @@ class ProjectionTest {
       return seen;
     } catch (SQLException error) {
       throw new IllegalStateException(error);
-    }
-  }
-
-  private static final class Session implements JdbcSession {
-    private final Connection connection;
-
-    Session() {
-      try {
-        connection = DriverManager.getConnection(URL);
-        connection.setAutoCommit(false);
-      } catch (SQLException error) {
-        throw new IllegalStateException(error);
-      }
-    }
-
-    void insert(Row row) {
-      try (PreparedStatement insert =
-          connection.prepareStatement("INSERT INTO seen (id, sequence_nr) VALUES (?, ?)")) {
-        insert.setString(1, row.persistenceId);
-        insert.setLong(2, row.sequenceNr);
-        insert.execute();
-      } catch (SQLException error) {
-        throw new IllegalStateException(error);
-      }
-    }
-
-    @Override
-    public <R> R withConnection(org.apache.pekko.japi.function.Function<Connection, R> action)
-        throws Exception {
-      return action.apply(connection);
-    }
-
-    @Override
-    public void commit() throws SQLException {
-      connection.commit();
-    }
-
-    @Override
-    public void rollback() throws SQLException {
-      connection.rollback();
-    }
-
-    @Override
-    public void close() throws SQLException {
-      connection.close();
     }
   }
 }

@@ -12,6 +12,9 @@ import cairn.pekko.query.javadsl.CairnReadJournal;
 import cairn.pekko.support.Fixture;
 import cairn.pekko.support.JournalDriver;
 import com.google.protobuf.ByteString;
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.ArrayList;
@@ -33,6 +36,7 @@ import org.apache.pekko.stream.testkit.TestSubscriber;
 import org.apache.pekko.stream.testkit.javadsl.TestSink;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
+import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import scala.jdk.javaapi.CollectionConverters;
@@ -77,6 +81,28 @@ class QueryTest {
 
   private static void expectSilence(TestSubscriber.ManualProbe<?> probe) {
     probe.expectNoMessage(Duration.ofMillis(200));
+  }
+
+  @Test
+  void importedTimesAreDeliveredAndGiveOffsets(@TempDir Path dir) throws IOException {
+    String line =
+        """
+        {"persistence_id":"old","sequence_number":%d,"stored":"200%d-01-01T00:00:00Z",\
+        "payload":{"serializer_id":20,"manifest":"","base64":"eA=="},"tags":["old"]}
+        """;
+    Path file = dir.resolve("events.jsonl");
+    Files.writeString(file, line.formatted(1, 1) + line.formatted(2, 3) + line.formatted(3, 5));
+    fixture.cluster().run("journal", "import", file.toString());
+    Instant second = Instant.parse("2003-01-01T00:00:00Z");
+    Offset offset = await(queries.offsetAt(second));
+    assertEquals(
+        List.of(second, Instant.parse("2005-01-01T00:00:00Z")),
+        fixture.all(
+            queries
+                .currentEventsByTag("old", offset)
+                .map(envelope -> Instant.ofEpochMilli(envelope.timestamp()))));
+    assertEquals(
+        List.of(), events(queries.currentEventsByTag("old", await(queries.offsetAt(Instant.MAX)))));
   }
 
   @Test

@@ -10,6 +10,7 @@ import cairn.pekko.internal.Revisions;
 import cairn.pekko.internal.Settings;
 import cairn.pekko.internal.Sources;
 import cairn.pekko.internal.Sources.Delivery;
+import cairn.pekko.query.CairnOffset;
 import com.typesafe.config.Config;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
@@ -149,6 +150,14 @@ public final class CairnReadJournal
         .bySlices(entityType, minSlice, maxSlice, offset, false)
         .mapConcat(this::envelopes)
         .map(this::typed);
+  }
+
+  /**
+   * The offset just before the first event at or after a time, for a query by tag or by slices.
+   * Where imported times are not in order, earlier events can follow it.
+   */
+  public CompletionStage<Offset> offsetAt(Instant time) {
+    return client.offsetAt(time).thenApply(CairnOffset::of);
   }
 
   @Override

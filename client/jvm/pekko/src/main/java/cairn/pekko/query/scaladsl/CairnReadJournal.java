@@ -113,6 +113,14 @@ public final class CairnReadJournal
     return Slices.toScala(delegate.sliceRanges(numberOfRanges));
   }
 
+  /**
+   * The offset just before the first event at or after a time, for a query by tag or by slices.
+   * Where imported times are not in order, earlier events can follow it.
+   */
+  public Future<Offset> offsetAt(Instant time) {
+    return Futures.toScala(delegate.offsetAt(time));
+  }
+
   @Override
   public Future<Option<Instant>> timestampOf(String persistenceId, long sequenceNr) {
     return Futures.toScala(

@@ -1,22 +1,23 @@
 using System.Diagnostics;
 using System.Net;
 using System.Net.Sockets;
-using Cairn.Testing;
 using Npgsql;
 
-namespace Cairn.Bench;
+namespace Cairn.Testing;
 
 /// <summary>
 /// A PostgreSQL primary with two standbys, in a temporary directory. A commit waits for the primary and one standby, which is a majority
 /// as in Cairn. Needs <c>pg_config</c> on the path.
 /// </summary>
-internal sealed class Postgres : IAsyncDisposable
+public sealed class Postgres : IAsyncDisposable
 {
     private readonly string _directory = Directory.CreateTempSubdirectory("cairn-postgres-").FullName;
     private readonly string _port = FreePort();
     private readonly List<string> _running = [];
 
     public string ConnectionString => $"Host=127.0.0.1;Port={_port};Username=postgres;GSS Encryption Mode=Disable";
+
+    public string Url => $"postgres://postgres@127.0.0.1:{_port}/postgres";
 
     public static async Task<Postgres> StartAsync()
     {
