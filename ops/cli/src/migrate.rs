@@ -1,4 +1,4 @@
-//! Migration from PostgreSQL. A run reads the [source](source) as of one moment, copies what the cluster lacks, and [compares](verify).
+//! Migration from PostgreSQL. A run reads the [source] as of one moment, copies what the cluster lacks, and [compares](verify).
 //!
 //! Invariants
 //! - A run keeps no state of its own. It finds where to continue from both sides, so it can be interrupted at any time.
