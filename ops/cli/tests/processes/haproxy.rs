@@ -98,8 +98,12 @@ fn survives_killed_leaders(bind: &str) {
     let _haproxy = start_haproxy(&mut proxied, bind);
     let user = &Cluster::not_started(&proxied.cluster.dir, &proxied.cluster.endpoints, 0);
     let sample: Vec<_> = include_str!("../../data/sample.jsonl").lines().take(1_500).collect();
+    // Each shard's first import with times needs all nodes.
+    let dated =
+        |n: u64| format!(r#"{{"persistence_id":"test/{}","sequence_number":1,"writer":"w","event":0}}"#, n * 7_919) + "\n";
+    user.run_with_input(&["journal", "import", "-"], (0..20).map(dated).collect::<String>().as_bytes()).ok();
     let mut import = Import::start(user, &sample.join("\n"));
-    import.run_until(user, 1);
+    import.run_until(user, 21);
     let mut tail = Tail::start(user, &["test/appended"]);
 
     let states: [_; 2] = Default::default();
