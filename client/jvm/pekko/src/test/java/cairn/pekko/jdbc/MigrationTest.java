@@ -5,11 +5,11 @@ import static cairn.testing.Eventually.await;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertNotEquals;
 
+import cairn.pekko.projection.Session;
 import cairn.pekko.query.javadsl.CairnReadJournal;
 import cairn.pekko.support.Fixture;
 import cairn.pekko.support.JournalDriver;
 import cairn.pekko.support.Log;
-import cairn.pekko.support.Session;
 import cairn.testing.Eventually;
 import com.typesafe.config.ConfigFactory;
 import java.io.IOException;

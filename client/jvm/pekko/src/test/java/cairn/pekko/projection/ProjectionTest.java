@@ -8,7 +8,6 @@ import cairn.pekko.query.CairnOffset;
 import cairn.pekko.query.javadsl.CairnReadJournal;
 import cairn.pekko.support.Fixture;
 import cairn.pekko.support.Log;
-import cairn.pekko.support.Session;
 import cairn.testing.Eventually;
 import java.sql.Connection;
 import java.sql.DriverManager;

@@ -91,16 +91,16 @@ class QueryTest {
         "payload":{"serializer_id":20,"manifest":"","base64":"eA=="},"tags":["old"]}
         """;
     Path file = dir.resolve("events.jsonl");
-    Files.writeString(file, line.formatted(1, 1) + line.formatted(2, 3) + line.formatted(3, 5));
+    Files.writeString(file, line.formatted(1, 1));
     fixture.cluster().run("journal", "import", file.toString());
-    Instant second = Instant.parse("2003-01-01T00:00:00Z");
-    Offset offset = await(queries.offsetAt(second));
     assertEquals(
-        List.of(second, Instant.parse("2005-01-01T00:00:00Z")),
-        fixture.all(
-            queries
-                .currentEventsByTag("old", offset)
-                .map(envelope -> Instant.ofEpochMilli(envelope.timestamp()))));
+        List.of(Instant.parse("2001-01-01T00:00:00Z").toEpochMilli()),
+        fixture.all(queries.currentEventsByTag("old", START).map(EventEnvelope::timestamp)));
+
+    store("recent", tagged("new", "old"));
+    Instant time = await(queries.timestampOf("recent", 1)).orElseThrow();
+    assertEquals(
+        List.of("new"), events(queries.currentEventsByTag("old", await(queries.offsetAt(time)))));
     assertEquals(
         List.of(), events(queries.currentEventsByTag("old", await(queries.offsetAt(Instant.MAX)))));
   }

@@ -1,4 +1,4 @@
-package cairn.pekko.support;
+package cairn.pekko.projection;
 
 import java.sql.Connection;
 import java.sql.PreparedStatement;
