@@ -308,3 +308,29 @@ impl Journal {
         PlannedWrite { input, after, epoch, is_placeholder }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use cairn_client::memory::MemoryCairn;
+    use indicatif::ProgressBar;
+
+    use super::*;
+    use crate::import::ImportSettings;
+
+    #[tokio::test]
+    async fn entries_are_small_and_stored_journals_are_forgotten() {
+        let (cairn, settings, observer) = (MemoryCairn::new().client(), ImportSettings::new(), ProgressBar::hidden());
+        let run =
+            Run { cairn: &cairn, shards: 4, settings: &settings, observer: &observer, totals: std::cell::RefCell::default() };
+        let mut planner = Planner::new(&run);
+        for journal in 0..50 {
+            let id = PersistenceId::new(format!("{journal:01000}")).expect("a valid id");
+            let event = Event { sequence_number: SequenceNumber(1), ..Event::default() };
+            let write = InputWrite::new(id, vec![event], vec![Origin::default()]).expect("is valid");
+            planner.journals_max = 0;
+            assert_eq!(planner.plan(vec![Input::Write(write)]).await.expect("is planned").writes.len(), 1);
+        }
+        assert_eq!(planner.journals.len(), WINDOWS_IN_FLIGHT as usize + 1);
+        assert!(size_of::<(u128, Journal)>() <= 48);
+    }
+}
