@@ -4,12 +4,13 @@ use std::fmt;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use cairn_machine::Position;
+use cairn_machine::{OffsetFilter, Position};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 /// The point after which a [`Subscription`](crate::Subscription) resumes. It is opaque, and valid on any node of the cluster that
-/// returned it, or of a cluster that was restored from it at a later point. The default is before the first event.
+/// returned it, or of a cluster that was restored from it at a later point, for [the same filter](crate::SubscribeRequest::after).
+/// The default is before the first event.
 ///
 /// Store it as [bytes](Self::as_bytes) or in its string form, which is Base64 and also its serde representation. With up to 16
 /// shards, the string has at most 252 characters. Clients in other languages use the same bytes.
@@ -31,6 +32,12 @@ impl SubscriptionOffset {
     #[must_use]
     pub fn positions(&self) -> Option<(Uuid, Vec<Position>)> {
         cairn_api::Offset::from_bytes(&self.0).ok().map(|offset| (offset.cluster_id(), offset.positions().to_vec()))
+    }
+
+    /// Returns the filter that the offset records, or `None` if it is valid with any.
+    #[must_use]
+    pub fn filter(&self) -> Option<OffsetFilter> {
+        cairn_api::Offset::from_bytes(&self.0).ok()?.filter()
     }
 
     /// Returns the offset as bytes.

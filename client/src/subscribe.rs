@@ -46,9 +46,10 @@ impl SubscribeRequest {
         }
     }
 
-    /// Resumes after an offset. Use the filters that it was received with, because it also passes events that did not match.
+    /// Resumes after an offset. It also passes events that did not match, so it records the filter that it was received with,
+    /// and only the slice range may be narrowed. An offset of [`Cairn::offset_at`](crate::Cairn::offset_at) suits any filter.
     ///
-    /// An offset of another cluster, or one that is ahead of this cluster, makes the stream fail with [`Error::Invalid`]. A restored
+    /// An offset of another filter or cluster, or one that is ahead, makes the stream fail with [`Error::Invalid`]. A restored
     /// cluster accepts the offsets of the original up to the restore point, and fails with [`Error::Rewind`] for later ones.
     pub fn after(mut self, offset: SubscriptionOffset) -> Self {
         self.after = offset;

@@ -46,7 +46,7 @@ pub use envelope::{Envelope, QueryError, typed};
 pub use from_snapshots::{SnapshotOrEvent, SnapshotsAndEvents};
 pub use offset::{Offset, OffsetError};
 
-use merged::{ALL_SLICES, Selection, Until, merged};
+use merged::{ALL_SLICES, Selection, Until, filter_of_beginnings, merged};
 
 /// A stream of events with their offsets. It ends after its first error.
 pub type Envelopes = BoxStream<'static, Result<Envelope<StoredEvent>, Error>>;
@@ -119,8 +119,8 @@ impl ReadJournal {
     /// Streams the stored and future events with a tag, after `offset`.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the offset is not of this cluster, [`Error::Rewind`] if it is past the point at which this cluster
-    /// was restored, or [`Error::Unavailable`] if no node responds.
+    /// [`Error::Invalid`] if the offset is not of this query and cluster, [`Error::Rewind`] if it is past the point at which this
+    /// cluster was restored, or [`Error::Unavailable`] if no node responds.
     ///
     /// Akka: `EventsByTagQuery.eventsByTag`.
     pub async fn events_by_tag(&self, tag: impl Into<String>, offset: &Offset) -> Result<Envelopes, Error> {
@@ -232,8 +232,8 @@ impl ReadJournal {
     }
 
     async fn named(&self, offset: &Offset, until: Until) -> Result<NamesWithOffsets, Error> {
-        let beginnings =
-            merged(&self.cairn, ALL_SLICES, offset, until, |shard, after| self.cairn.follow_beginnings(shard, after), |_| true);
+        let request = |shard, after| self.cairn.follow_beginnings(shard, after);
+        let beginnings = merged(&self.cairn, ALL_SLICES, filter_of_beginnings(), offset, until, request, |_| true);
         Ok(beginnings.await?.map_ok(|(Beginning { persistence_id, .. }, offset)| (persistence_id, offset)).boxed())
     }
 

@@ -8,7 +8,9 @@ use std::ops::Range;
 
 use bytes::BytesMut;
 use cairn_machine::limits::{PERSISTENCE_ID_BYTES_MAX, TAG_BYTES_MAX};
-use cairn_machine::{Invalid, PersistenceId, Position, SLICES, ShardId, StoredEvent, TimeRange, Timestamp, check_size};
+use cairn_machine::{
+    Invalid, OffsetFilter, PersistenceId, Position, SLICES, ShardId, StoredEvent, TimeRange, Timestamp, check_size,
+};
 use uuid::Uuid;
 
 use crate::journal::slices;
@@ -43,6 +45,10 @@ impl Subscribe {
         let owner = |slice: u16| usize::from(slice / (SLICES / shards));
         owner(min)..owner(max) + 1
     }
+
+    fn filter(&self) -> OffsetFilter {
+        OffsetFilter::new(self.slices, self.tag.as_deref(), &self.prefix, self.times, self.include_deleted)
+    }
 }
 
 impl TryFrom<v1::SubscribeRequest> for Subscribe {
@@ -71,6 +77,7 @@ impl TryFrom<v1::SubscribeRequest> for Subscribe {
 #[derive(Clone, Debug)]
 pub struct SubscribeCursor {
     offset: Offset,
+    filter: OffsetFilter,
     /// The indexes of the shards that are read.
     shards: Range<usize>,
     /// The newest position of each shard when the subscription opened.
@@ -82,7 +89,8 @@ impl SubscribeCursor {
     /// [shards that are read](Subscribe::shards).
     ///
     /// # Errors
-    /// `INVALID` if the offset belongs to another cluster or is ahead of this one. Its reader would miss events silently.
+    /// `INVALID` if the offset belongs to another cluster or filter, or is ahead of this cluster. Its reader would miss events
+    /// silently.
     ///
     /// # Panics
     /// If no cluster can have that many shards.
@@ -98,6 +106,10 @@ impl SubscribeCursor {
         if offset.positions.len() != newest.len() {
             return Err(invalid(format!("it is for {} shards, but this cluster has {}", offset.positions.len(), newest.len())));
         }
+        let filter = subscribe.filter();
+        if let Some(recorded) = offset.filter.replace(filter) {
+            recorded.admit(filter).map_err(|mismatch| Failure::new(Reason::Invalid, mismatch.to_string()))?;
+        }
         let shards = subscribe.shards(newest.len() as u16);
         if let Some(shard) = shards.clone().find(|shard| offset.positions[*shard] > newest[*shard]) {
             let (found, newest) = (offset.positions[shard], newest[shard]);
@@ -108,7 +120,12 @@ impl SubscribeCursor {
         if !shards.contains(&usize::from(offset.next_shard.0)) {
             offset.next_shard = ShardId(shards.start as u16);
         }
-        Ok(Self { offset, shards, opened_at: newest })
+        Ok(Self { offset, filter, shards, opened_at: newest })
+    }
+
+    /// Sets whether further offsets record the filter, as they do at first. Release 0.2.0 cannot read those.
+    pub fn set_records_filter(&mut self, records: bool) {
+        self.offset.filter = records.then_some(self.filter);
     }
 
     /// The offset after all pages so far.

@@ -249,6 +249,15 @@ public sealed class OpaqueQueryTests(TwoShards shared, ITestOutputHelper output)
     }
 
     [Fact]
+    public async Task Offset_of_another_tag_fails()
+    {
+        await WriteAsync(NewId(0), 1, Marked("a"));
+        var offset = (await AllAsync(Queries.CurrentEventsByTag(Tag)))[0].Offset;
+        var refusal = await Assert.ThrowsAsync<InvalidOffsetException>(() => AllAsync(Queries.CurrentEventsByTag("other", offset)));
+        Assert.Contains("filter", refusal.Message);
+    }
+
+    [Fact]
     public async Task Other_offsets_fail()
     {
         foreach (var offset in new[] { new Sequence(5), Offset.FromEnd(1), new CairnOffset("AAAA") })

@@ -26,11 +26,15 @@ use crate::access::Visible;
 use crate::core::{Core, Shard};
 use crate::error::rpc_error;
 
-/// Opens a subscription. On return, the replicas of its shards are up to date.
+/// Nodes from this state machine version on read offsets that record their filter.
+const FILTER_VERSION: u16 = 2;
+
+/// Opens a subscription. On return, the replicas of its shards are up to date. An old client gets offsets without a filter.
 pub(crate) async fn open(
     core: &Arc<Core>,
     request: v1::SubscribeRequest,
     visible: Visible,
+    is_old_client: bool,
     deadline: Instant,
 ) -> Result<ResponseStream<v1::SubscribeResponse>, Failure> {
     let mut subscribe = Subscribe::try_from(request)?;
@@ -45,12 +49,20 @@ pub(crate) async fn open(
     let newest = core.shards.iter().map(Shard::newest_position).collect();
     let cursor = SubscribeCursor::new(&subscribe, core.identity.cluster_id, newest)?;
     let shared = Arc::clone(core);
-    Ok(produce(core, permit, |mut sink| async move {
+    Ok(produce(core, permit, move |mut sink| async move {
         let (core, shards, progress_due) = (&*shared, &shared.shards[indexes], Notify::new());
         // A `current` stream needs no further commits.
         let tailed = if subscribe.current { &[] } else { shards };
-        let mut subscriber =
-            Subscriber { core, shards, subscribe, visible, cursor, sink: &mut sink, has_reported_caught_up: false };
+        let mut subscriber = Subscriber {
+            core,
+            shards,
+            subscribe,
+            visible,
+            is_old_client,
+            cursor,
+            sink: &mut sink,
+            has_reported_caught_up: false,
+        };
         tokio::select! {
             biased;
             () = core.stopping.cancelled() => Err(rpc_error::stopping().into()),
@@ -92,6 +104,7 @@ struct Subscriber<'a> {
     subscribe: Subscribe,
     /// Includes the request's prefix.
     visible: Visible,
+    is_old_client: bool,
     cursor: SubscribeCursor,
     sink: &'a mut Sink<v1::SubscribeResponse>,
     has_reported_caught_up: bool,
@@ -107,6 +120,7 @@ struct Round {
 
 impl Subscriber<'_> {
     async fn run(&mut self, progress_due: &Notify) -> Result<(), End> {
+        self.choose_offset_version().await;
         loop {
             let mut round = Round::default();
             for _ in self.shards {
@@ -118,7 +132,7 @@ impl Subscriber<'_> {
                     return Ok(());
                 }
                 if progress_due.notified().now_or_never().is_some() {
-                    self.send(self.cursor.progress()).await?;
+                    self.report_progress().await?;
                 }
             }
             if round.is_behind {
@@ -131,9 +145,21 @@ impl Subscriber<'_> {
             tokio::select! {
                 biased;
                 (moved, ..) = any_moved => moved?,
-                () = progress_due.notified() => self.send(self.cursor.progress()).await?,
+                () = progress_due.notified() => self.report_progress().await?,
             }
         }
+    }
+
+    /// The client may resume on any member, so all must be able to read its offsets.
+    async fn choose_offset_version(&mut self) {
+        let has_old_reader = self.is_old_client || self.shards[0].group.has_member_below(FILTER_VERSION).await;
+        self.cursor.set_records_filter(!has_old_reader);
+    }
+
+    async fn report_progress(&mut self) -> Result<(), End> {
+        // A stream can outlast a rolling upgrade.
+        self.choose_offset_version().await;
+        self.send(self.cursor.progress()).await
     }
 
     /// Sends a page of the shard whose turn it is, and further pages until an atomic write is finished.

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use cairn_api::v1::streams_server::Streams;
-use cairn_api::{Read, v1};
+use cairn_api::{OPEN_TIMEOUT_METADATA, Read, v1};
 use cairn_machine::Timestamp;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Framed, authorized_read, caller, deadline, respond, respond_with_stream, save_snapshot};
@@ -33,7 +34,8 @@ impl Streams for StreamsService {
     async fn subscribe(&self, request: Request<v1::SubscribeRequest>) -> Result<Response<Self::SubscribeStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
         let visible = caller(&self.core, &request).authorize_prefix(&request.get_ref().persistence_id_prefix);
-        let outcome = async { subscribe::open(&self.core, request.into_inner(), visible?, deadline).await };
+        let is_old_client = is_rust_client_0_2(request.metadata());
+        let outcome = async { subscribe::open(&self.core, request.into_inner(), visible?, is_old_client, deadline).await };
         respond_with_stream(&self.core, "Streams/Subscribe", outcome.await)
     }
 
@@ -53,4 +55,10 @@ impl Streams for StreamsService {
         let outcome = async { save_snapshot::save(&self.core, requests, &caller, routing?).await };
         respond(&self.core, "Streams/SaveSnapshot", outcome.await)
     }
+}
+
+/// That client decodes offsets, unlike all others. Later releases name themselves before tonic does.
+fn is_rust_client_0_2(metadata: &MetadataMap) -> bool {
+    metadata.contains_key(OPEN_TIMEOUT_METADATA)
+        && metadata.get("user-agent").is_some_and(|agent| agent.as_bytes().starts_with(b"tonic/"))
 }

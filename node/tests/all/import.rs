@@ -14,7 +14,7 @@ use futures::TryStreamExt;
 use tonic::Status;
 
 /// The state machine of release 0.2.0.
-struct Version1;
+pub struct Version1;
 
 impl StateMachine for Version1 {
     fn decide(&self, view: &ApplyView<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {

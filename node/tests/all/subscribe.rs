@@ -1,15 +1,18 @@
 //! `Streams.Subscribe`: filters, offsets, fairness, atomic writes and the end of a stream.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_api::Offset;
 use cairn_api::v1::{self, Failure, Reason};
+use cairn_api::{OPEN_TIMEOUT_METADATA, Offset};
 use cairn_machine::{PersistenceId, Position, Slice};
-use cairn_testkit::{Cluster, WAIT_MAX, event, eventually, reason, stored_event};
+use cairn_node::internals::CairnStateMachine;
+use cairn_testkit::{Cluster, Disk, WAIT_MAX, client_of, event, eventually, reason, slow_elections, stored_event, with_metadata};
 use tonic::{Status, Streaming};
 use uuid::Uuid;
 
+use crate::import::Version1;
 use crate::read::{delete, streams, write};
 
 const SHARDS: u16 = 4;
@@ -230,4 +233,137 @@ async fn unusable_offsets_and_filters_are_invalid() {
     for (slice_min, slice_max) in [(Some(1024), None), (None, Some(1024)), (Some(2), Some(1))] {
         assert_eq!(reason(open(&cluster, 1, v1::SubscribeRequest { slice_min, slice_max, ..current() }).await), Reason::Invalid);
     }
+}
+
+fn of_slices(first: u32, last: u32) -> v1::SubscribeRequest {
+    v1::SubscribeRequest { slice_min: Some(first), slice_max: Some(last), ..current() }
+}
+
+async fn last_offset(cluster: &Cluster, request: v1::SubscribeRequest) -> Bytes {
+    read(cluster, request).await.pop().expect("there is one").offset
+}
+
+async fn refusal(cluster: &Cluster, request: v1::SubscribeRequest) -> String {
+    let failure = Failure::from_status(&open(cluster, 1, request).await.expect_err("is refused")).expect("is ours");
+    assert!(failure.reason() == Reason::Invalid && failure.message.contains("filter"), "{failure:?}");
+    failure.message
+}
+
+fn has_filter(offset: &[u8]) -> bool {
+    Offset::from_bytes(offset).expect("is valid").filter().is_some()
+}
+
+#[tokio::test]
+async fn offset_is_refused_with_another_filter() {
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
+    let base = || of_slices(256, 511);
+    for (other, cause) in [
+        (current(), "slices 256 to 511 instead of 0 to 1023"),
+        (of_slices(255, 511), "instead of 255 to 511"),
+        (of_slices(256, 512), "instead of 256 to 512"),
+        (of_slices(512, 767), "instead of 512 to 767"),
+        (v1::SubscribeRequest { tag: "red".to_owned(), ..base() }, "another tag"),
+        (v1::SubscribeRequest { persistence_id_prefix: "cart|".to_owned(), ..base() }, "prefix"),
+        (v1::SubscribeRequest { since_micros: Some(5), ..base() }, "another time range"),
+        (v1::SubscribeRequest { until_micros: Some(5), ..base() }, "another time range"),
+        (v1::SubscribeRequest { include_deleted: true, ..base() }, "include_deleted = false"),
+    ] {
+        let offset = last_offset(&cluster, base()).await;
+        let message = refusal(&cluster, v1::SubscribeRequest { offset, ..other.clone() }).await;
+        assert!(message.contains(cause), "{message}");
+        if (other.slice_min, other.slice_max) == (Some(256), Some(511)) {
+            refusal(&cluster, v1::SubscribeRequest { offset: last_offset(&cluster, other).await, ..base() }).await;
+        }
+    }
+    let since = |micros| v1::SubscribeRequest { since_micros: Some(micros), ..current() };
+    let offset = last_offset(&cluster, since(5)).await;
+    assert!(refusal(&cluster, v1::SubscribeRequest { offset: offset.clone(), ..since(4) }).await.contains("time range"));
+
+    // The same filter in other words, and live instead of current.
+    let same = v1::SubscribeRequest { since_micros: Some(5), until_micros: Some(i64::MAX), current: false, ..of_slices(0, 1023) };
+    open(&cluster, 1, v1::SubscribeRequest { offset, ..same }).await.expect("opens");
+}
+
+#[tokio::test]
+async fn going_from_four_to_eight_slice_ranges_skips_and_repeats_nothing() {
+    for shards in [1, 2, 16] {
+        let cluster = Cluster::bootstrap_stable(1, shards).await;
+        let ids = (0..16).map(|part| (0..).map(|n| format!("j{n}")).find(|id| slice(id).number() / 64 == part).expect("exists"));
+        for id in ids {
+            write(&cluster, &id, [event(1, b"x"), event(2, b"x")]).await;
+        }
+        for first in (0..1024).step_by(256) {
+            let whole = events(&read(&cluster, of_slices(first, first + 255)).await);
+            assert_eq!(whole.len(), 8);
+            // Every other offset is inside an atomic write.
+            for (index, event) in whole.iter().enumerate() {
+                let mut rest = Vec::new();
+                for half in [first, first + 128] {
+                    let request = v1::SubscribeRequest { offset: event.offset.clone(), ..of_slices(half, half + 127) };
+                    let mut messages = read(&cluster, request).await;
+                    rest.extend(keys(&messages));
+                    let offset = messages.pop().expect("there is one").offset;
+                    refusal(&cluster, v1::SubscribeRequest { offset, ..of_slices(first, first + 255) }).await;
+                }
+                assert_eq!(sorted(rest), sorted(whole[index + 1..].iter().map(key).collect()), "{shards} shards");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn offset_without_a_filter_suits_any_and_continues_with_one() {
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
+    write(&cluster, "a", [event(1, b"x"), event(2, b"x")]).await;
+    let cluster_id: Uuid = cluster.status(1).await.cluster_id.parse().expect("is a UUID");
+    let of_release_0_2 = Bytes::from([&[1], &cluster_id.as_bytes()[..], &[1, 0, 1]].concat());
+    let of_time = streams(&cluster, 1).offset_at(v1::OffsetAtRequest::default()).await.expect("responds").into_inner().offset;
+    for (offset, count) in [(of_release_0_2, 1), (of_time, 2)] {
+        let request = v1::SubscribeRequest { offset, persistence_id_prefix: "a".to_owned(), ..current() };
+        let found = events(&read(&cluster, request).await);
+        assert_eq!(found.len(), count);
+        refusal(&cluster, v1::SubscribeRequest { offset: found[0].offset.clone(), ..current() }).await;
+    }
+}
+
+#[tokio::test]
+async fn first_offset_of_a_new_cluster_has_a_filter_unless_the_client_cannot_read_it() {
+    let cluster = Cluster::bootstrap(3, 1).await;
+    let stream = eventually("it opens", async || open(&cluster, 1, current()).await.ok()).await;
+    assert!(has_filter(&finish(stream).await[0].offset));
+
+    let mut subscription = client_of(cluster.node(1)).await.subscribe().current().start();
+    assert!(subscription.next().await.expect("reads").is_none() && subscription.offset().filter().is_some());
+
+    let as_rust_client_0_2 = || with_metadata(current(), OPEN_TIMEOUT_METADATA, "10S");
+    let stream = eventually("it opens", async || streams(&cluster, 1).subscribe(as_rust_client_0_2()).await.ok()).await;
+    assert!(!has_filter(&finish(stream.into_inner()).await[0].offset));
+}
+
+#[tokio::test]
+async fn offsets_have_no_filter_until_the_last_member_is_upgraded() {
+    let mut cluster = Cluster::of_members(3, 1, |_| Disk::memory(), slow_elections);
+    cluster.member(3).customize(|components| components.state_machine = Arc::new(Version1));
+    cluster.start_all().await;
+    cluster.all_ready().await;
+    // As after its own upgrade, node 1 knows nothing of the others.
+    cluster.stop(1).await;
+    cluster.start(1).await;
+    let first_offset = async |cluster: &Cluster| {
+        let stream = eventually("it opens", async || open(cluster, 1, current()).await.ok()).await;
+        finish(stream).await.remove(0).offset
+    };
+    assert!(!has_filter(&first_offset(&cluster).await));
+
+    cluster.stop(3).await;
+    let mut live = eventually("it opens", async || open(&cluster, 1, v1::SubscribeRequest::default()).await.ok()).await;
+    // The second message is a progress report, so pings have failed since.
+    for _ in 0..2 {
+        assert!(!has_filter(&next(&mut live).await.expect("reads").expect("is open").offset), "the node may come back old");
+    }
+    cluster.member(3).customize(|components| components.state_machine = Arc::new(CairnStateMachine));
+    cluster.start(3).await;
+    let has_switched = async || has_filter(&next(&mut live).await.expect("reads").expect("is open").offset).then_some(());
+    eventually("the open stream records its filter", has_switched).await;
+    assert!(has_filter(&first_offset(&cluster).await));
 }

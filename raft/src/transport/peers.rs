@@ -19,6 +19,7 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
+use self::ping::Pinged;
 use crate::identity::{Identity, NodeInfo, Party};
 use crate::limits::{
     FIRST_REQUEST_TIMEOUT, PEER_MESSAGE_BYTES_MAX, RECONNECT_INTERVAL_MIN, REQUEST_TIMEOUT, RESOLVING_READ_MAX, UNREACHABLE_PAUSE,
@@ -166,8 +167,8 @@ pub struct Peers {
     links: Mutex<BTreeMap<String, Arc<PeerLink>>>,
     pub(crate) overrides: Overrides,
     clock: Option<Arc<dyn ClockExchange>>,
-    /// The state machine version of each member that responded to its last [ping](ping::Pinger).
-    versions: Mutex<BTreeMap<Party, u16>>,
+    /// The state machine version of each member that was [pinged](ping::Pinger).
+    versions: Mutex<BTreeMap<Party, Pinged>>,
 }
 
 impl Peers {
@@ -192,15 +193,18 @@ impl Peers {
 
     /// A member's state machine version, unless it failed to respond since. It may be restarting with another release.
     pub(crate) fn reported_version(&self, member: &NodeInfo) -> Option<u16> {
+        self.pinged(member).filter(|pinged| pinged.has_responded)?.version
+    }
+
+    /// What the pings of a member have shown, or `None` before the first.
+    pub(crate) fn pinged(&self, member: &NodeInfo) -> Option<Pinged> {
         self.versions.lock().expect("lock is not poisoned").get(&Party::from(member)).copied()
     }
 
     fn observe_version(&self, member: &NodeInfo, version: Option<u16>) {
         let mut versions = self.versions.lock().expect("lock is not poisoned");
-        match version {
-            Some(version) => versions.insert(member.into(), version),
-            None => versions.remove(&member.into()),
-        };
+        let pinged = versions.entry(member.into()).or_default();
+        *pinged = Pinged { version: version.or(pinged.version), has_responded: version.is_some() };
     }
 
     /// Takes the clock in the response to a request that was `sent` to `member`.

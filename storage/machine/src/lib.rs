@@ -26,6 +26,7 @@ pub mod limits;
 mod memory;
 mod name;
 mod newest;
+mod offset_filter;
 mod origin;
 mod prefetch;
 mod reply;
@@ -46,6 +47,7 @@ pub use ids::{
 };
 pub use memory::{Beginning, JournalSummary, MemoryStore};
 pub use newest::Newest;
+pub use offset_filter::{FilterMismatch, OffsetFilter};
 pub use origin::{Origin, TimeRange};
 pub use prefetch::{prefetch, prefetch_at};
 pub use reply::{

@@ -152,7 +152,7 @@ impl ReadJournal {
         until: Until,
     ) -> Result<SnapshotsAndEvents, Error> {
         let events = selection.clone().events(&self.cairn, offset, until).await?;
-        let (cairn, positions) = (self.cairn.clone(), offset.positions(&self.cairn, self.cairn.shards().await?).await?);
+        let (cairn, positions) = (self.cairn.clone(), offset.positions(&self.cairn, selection.filter()).await?);
         // Skip ids that never had an event, such as a view's: their snapshots cover no events.
         let listed =
             selection.clone().journals(&cairn).try_filter(|journal| ready(journal.snapshots > 0 && journal.known.highest.0 > 0));

@@ -5,9 +5,10 @@ use std::ops::RangeInclusive;
 use std::task::Poll;
 
 use cairn_client::{
-    Cairn, Error, FollowShard, FollowShardRequest, InShard, Listing, PersistenceId, Position, ShardEvent, ShardId, Slice,
+    Cairn, Error, FollowShard, FollowShardRequest, InShard, Listing, OffsetFilter, PersistenceId, Position, ShardEvent, ShardId,
+    Slice,
 };
-use cairn_machine::SLICES;
+use cairn_machine::{SLICES, TimeRange};
 use futures::future::try_join_all;
 use futures::stream::{self, BoxStream, select_all};
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -60,13 +61,14 @@ fn is_skipped<T>(progress: &Result<Progress<T>, Error>) -> bool {
 pub(super) async fn merged<T: InShard>(
     cairn: &Cairn,
     slices: RangeInclusive<u16>,
+    filter: OffsetFilter,
     offset: &Offset,
     until: Until,
     request: impl Fn(ShardId, Position) -> FollowShardRequest<T>,
     is_selected: impl Fn(&T) -> bool + Send + 'static,
 ) -> Result<BoxStream<'static, Result<(T, Offset), Error>>, Error> {
     let (cluster_id, shards) = (Some(cairn.cluster_id().await?), cairn.shards().await?);
-    let positions = offset.positions(cairn, shards).await?;
+    let positions = offset.positions(cairn, filter).await?;
     let slices_each = SLICES / shards;
     let opening = (slices.start() / slices_each..=slices.end() / slices_each).map(ShardId).map(|shard| {
         let request = request(shard, positions.get(&shard).copied().unwrap_or_default());
@@ -95,12 +97,17 @@ pub(super) async fn merged<T: InShard>(
             {
                 positions.insert(skipped.shard, skipped.position);
             }
-            let offset = Offset::Positions { cluster_id, shards, positions: positions.clone() };
+            let offset = Offset::Positions { cluster_id, filter: Some(filter), shards, positions: positions.clone() };
             return Ok(Some(((*item, offset), (positions, all))));
         }
         Ok(None)
     });
     Ok(merged.boxed())
+}
+
+/// What the offsets of queries for persistence ids record. No query for events has the empty tag.
+pub(super) fn filter_of_beginnings() -> OffsetFilter {
+    OffsetFilter::new(None, Some(""), "", TimeRange::ALL, false)
 }
 
 /// The filter of a query.
@@ -125,6 +132,18 @@ impl Selection {
         Ok(Self { slices: Some(slices), entity_type: entity_type.map(str::to_owned), ..Self::default() })
     }
 
+    /// What the offsets record. It equals the filter of a subscription to the same events, whose offsets convert to these.
+    pub(super) fn filter(&self) -> OffsetFilter {
+        let prefix = match self.entity_type.as_deref() {
+            None => String::new(),
+            // No prefix selects the ids without a type.
+            Some("") => "\0".to_owned(),
+            Some(entity_type) => format!("{entity_type}|"),
+        };
+        let slices = self.slices.as_ref().map(|slices| (*slices.start(), *slices.end()));
+        OffsetFilter::new(slices, self.tag.as_deref(), &prefix, TimeRange::ALL, false)
+    }
+
     /// Streams the selected events after `offset`.
     pub(super) async fn events(self, cairn: &Cairn, offset: &Offset, until: Until) -> Result<Envelopes, Error> {
         let slices = self.slices.clone().unwrap_or(ALL_SLICES);
@@ -132,7 +151,7 @@ impl Selection {
         // The cluster does not filter by entity type.
         let is_selected = move |event: &ShardEvent| selection.has_entity_type_of(&event.persistence_id);
         let request = |shard, after| self.request(cairn, shard, after);
-        let events = merged(cairn, slices, offset, until, request, is_selected).await?;
+        let events = merged(cairn, slices, self.filter(), offset, until, request, is_selected).await?;
         // Detach, so that one selected event does not keep a whole page of skipped ones in memory.
         let is_filtered = self.entity_type.is_some();
         let envelope = move |(event, offset): (ShardEvent, Offset)| {

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use cairn_client::{Cairn, Error, Position, SequenceNumber, ShardId, SubscriptionOffset};
+use cairn_client::{Cairn, Error, OffsetFilter, Position, SequenceNumber, ShardId, SubscriptionOffset};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 /// A position from which a query can resume. It is exclusive: the query starts with the next event.
 ///
-/// To store an offset, use its string form, which is also its serde representation.
+/// To store an offset, use its string form, which is also its serde representation. It is valid for the query that returned it,
+/// and for one with a narrower slice range. Any other query fails with [`Error::Invalid`].
 ///
 /// A restored cluster accepts the offsets of the original up to the restore point. For a later one a query fails with
 /// [`Error::Rewind`], whose offset converts to this type.
@@ -33,6 +34,8 @@ pub enum Offset {
         /// The cluster that assigned the positions. `None` in an offset that was stored before version 0.3, which is not checked
         /// against a restore.
         cluster_id: Option<Uuid>,
+        /// The filter of the query that returned it. `None`, as in an offset that was stored before version 0.3, suits any query.
+        filter: Option<OffsetFilter>,
         /// The cluster's shard count.
         shards: u16,
         /// The last position delivered or skipped in each shard.
@@ -51,11 +54,16 @@ impl Offset {
     /// Before the first event.
     pub const START: Self = Self::Start;
 
-    /// Returns the per-shard positions, checking that they name the same events in this cluster of `shards` shards.
-    pub(super) async fn positions(&self, cairn: &Cairn, shards: u16) -> Result<BTreeMap<ShardId, Position>, Error> {
+    /// Returns the per-shard positions, checking that they name the same events in this cluster, and that a query with the
+    /// filter `wanted` skips none.
+    pub(super) async fn positions(&self, cairn: &Cairn, wanted: OffsetFilter) -> Result<BTreeMap<ShardId, Position>, Error> {
+        let shards = cairn.shards().await?;
         match self {
             Self::Start => Ok(BTreeMap::new()),
-            Self::Positions { cluster_id, shards: found, positions } if *found == shards => {
+            Self::Positions { cluster_id, filter, shards: found, positions } if *found == shards => {
+                if let Some(filter) = filter {
+                    filter.admit(wanted).map_err(|mismatch| Error::Invalid { message: mismatch.to_string() })?;
+                }
                 if let Some(cluster_id) = cluster_id {
                     cairn.check_positions(*cluster_id, positions.clone()).await.map_err(in_query_terms)?;
                 }
@@ -77,7 +85,7 @@ impl From<&SubscriptionOffset> for Offset {
         let Some((cluster_id, positions)) = offset.positions() else { return Self::Start };
         let shards = positions.len() as u16;
         let positions = (0..).map(ShardId).zip(positions).filter(|(_, position)| position.0 > 0).collect();
-        Self::Positions { cluster_id: Some(cluster_id), shards, positions }
+        Self::Positions { cluster_id: Some(cluster_id), filter: offset.filter(), shards, positions }
     }
 }
 
@@ -86,9 +94,10 @@ impl fmt::Display for Offset {
         match self {
             Self::Start => f.write_str("start"),
             Self::Sequence(number) => write!(f, "sequence:{}", number.0),
-            Self::Positions { cluster_id, shards, positions } => {
+            Self::Positions { cluster_id, filter, shards, positions } => {
                 write!(f, "positions:{shards}")?;
                 cluster_id.iter().try_for_each(|id| write!(f, "@{id}"))?;
+                filter.iter().try_for_each(|filter| write!(f, "/{:016x}", filter.to_bits()))?;
                 positions.iter().try_for_each(|(shard, position)| write!(f, ",{}={}", shard.0, position.0))
             }
         }
@@ -112,6 +121,10 @@ fn parse(text: &str) -> Option<Offset> {
     }
     let mut fields = text.strip_prefix("positions:")?.split(',');
     let head = fields.next()?;
+    let (head, filter) = match head.split_once('/') {
+        Some((head, bits)) if bits.len() == 16 => (head, Some(OffsetFilter::from_bits(u64::from_str_radix(bits, 16).ok()?)?)),
+        _ => (head, None),
+    };
     let (shards, cluster_id) = match head.split_once('@') {
         Some((shards, id)) => (shards, Some(id.parse().ok()?)),
         None => (head, None),
@@ -125,7 +138,7 @@ fn parse(text: &str) -> Option<Offset> {
             return None;
         }
     }
-    Some(Offset::Positions { cluster_id, shards, positions })
+    Some(Offset::Positions { cluster_id, filter, shards, positions })
 }
 
 impl From<Offset> for String {

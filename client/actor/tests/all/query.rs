@@ -463,6 +463,7 @@ async fn offset_round_trips_as_text_and_is_valid_only_for_its_cluster() {
             "positions:4,1=1,1=2",
             "positions:4,1",
             "positions:4@",
+            "positions:4/3ff",
         ] {
             assert!(text.parse::<Offset>().is_err(), "{text}");
         }

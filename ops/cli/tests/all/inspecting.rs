@@ -187,6 +187,15 @@ fn query_filters_by_tag_and_prefix_and_resumes_from_an_offset() {
     site.run("journal append cart|1 i --tag red").ok();
     assert_eq!(site.texts(&format!("query --tag red --after {}", offset_in(&interrupted))), ["i"]);
 
+    let unfiltered = site.run(&format!("journal query --after {}", offset_in(&interrupted)));
+    assert!(unfiltered.code == 3 && unfiltered.err.contains("filter with another tag"), "{unfiltered:?}");
+    let recent = site.run("journal query --tag red --since 1h --until 0s --max 1");
+    let rest = site.run(&format!("journal query --tag red --after {}", offset_in(&recent.err))).ok();
+    assert_eq!(rest.lines().count() + 1, site.texts("query --tag red").len());
+    let (offset, _times) = offset_in(&recent.err).split_once(' ').expect("the times are printed");
+    let moved = site.run(&format!("journal query --tag red --since 1h --until 0s --after {offset}"));
+    assert!(moved.code == 3 && moved.err.contains("not as an age"), "{moved:?}");
+
     let foreign = Site::start().run(&format!("journal query --after {}", offset_in(&interrupted)));
     assert!(foreign.code == 3 && !foreign.err.contains("resume"), "{foreign:?}");
     assert_eq!([site.run("journal query --after 17").code, site.run("journal query --tag=").code], [2, 3]);

@@ -14,9 +14,12 @@ use crate::{ClusterDir, one_thread, serialize_tests};
 fn query(cluster: &Cluster, offset: &str) -> Result<(Vec<String>, String), Error> {
     one_thread().block_on(async {
         let read = ReadJournal::new(Cairn::connect(cluster.endpoints.split(',')).await?);
-        let offset: Offset = offset.parse().expect("is an offset");
+        let mut offset: Offset = offset.parse().expect("is an offset");
         let events = read.current_all_events(&offset).await;
         let refusal = events.as_ref().err().cloned();
+        if let Offset::Positions { filter, .. } = &mut offset {
+            *filter = None;
+        }
         assert_eq!(read.events_by_tag("tag", &offset).await.err(), refusal);
         assert_eq!(read.events_by_slices(None, 0..=1023, &offset).await.err(), refusal);
         assert_eq!(read.persistence_ids_after(&offset).await.err(), refusal);

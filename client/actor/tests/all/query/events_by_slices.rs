@@ -121,8 +121,8 @@ fn name_in(entity_type: &str, slice: u16) -> String {
         .expect("an id in this slice exists")
 }
 
-async fn with_cluster_id(cairn: &Cairn, positions: &str) -> String {
-    format!("positions:4@{},{positions}", cairn.cluster_id().await.expect("the cluster responds"))
+fn positions_in(offset: &Offset) -> String {
+    offset.to_string().split_once(',').expect("has positions").1.to_owned()
 }
 
 #[tokio::test]
@@ -132,11 +132,8 @@ async fn last_offset_of_a_current_query_skips_events_of_other_types_and_slices()
             fixture.persist_numbered(&busy, 1..=20).await;
             fixture.persist_numbered(&name_in("Account", 0), 1..=1).await;
             let events = fixture.read.current_events_by_slices(Some("Account"), slices.clone(), &Offset::START).await;
-            let offsets = events.expect("the query starts").map_ok(|envelope| envelope.offset.to_string());
-            assert_eq!(
-                offsets.try_collect::<Vec<_>>().await.expect("is read"),
-                [with_cluster_id(&fixture.cairn, "0=1,1=20").await]
-            );
+            let offsets = events.expect("the query starts").map_ok(|envelope| positions_in(&envelope.offset));
+            assert_eq!(offsets.try_collect::<Vec<_>>().await.expect("is read"), ["0=1,1=20"]);
         }
     }
 }
@@ -148,7 +145,7 @@ async fn live_offset_advances_in_a_shard_without_matching_events() {
         let mut events = fixture.read.events_by_slices(None, 0..=256, &Offset::START).await.expect("the query starts");
         assert_quiet(&mut events).await;
         fixture.persist_numbered(&name_in("Account", 0), 1..=1).await;
-        assert_eq!(take(&mut events, 1).await[0].offset.to_string(), with_cluster_id(&fixture.cairn, "0=1,1=20").await);
+        assert_eq!(positions_in(&take(&mut events, 1).await[0].offset), "0=1,1=20");
     }
 }
 
@@ -169,6 +166,34 @@ async fn invalid_slice_ranges_are_refused() {
             let refused = fixture.read.events_by_slices(None, slices, &Offset::START).await;
             assert!(matches!(refused.err(), Some(Error::Invalid { .. })));
         }
+    }
+}
+
+#[tokio::test]
+async fn offset_is_refused_by_a_query_with_another_filter() {
+    for fixture in fixtures().await {
+        fixture.persist_numbered(&name_in("Account", 0), 1..=1).await;
+        let read = &fixture.read;
+        let mut events = read.current_events_by_slices(Some("Account"), 0..=255, &Offset::START).await.expect("the query starts");
+        let stored: Offset = take(&mut events, 1).await[0].offset.to_string().parse().expect("an offset");
+        let subscribed = fixture.cairn.subscribe().prefix("Account|").slices(0, 255).start().next().await.expect("is read");
+        for offset in [stored, Offset::from(&subscribed.expect("has an event").offset)] {
+            assert!(read.events_by_slices(Some("Account"), 0..=127, &offset).await.is_ok());
+            for refused in [
+                read.events_by_slices(Some("Account"), 0..=1023, &offset).await.err(),
+                read.events_by_slices(Some("Order"), 0..=255, &offset).await.err(),
+                read.events_by_slices(Some(""), 0..=255, &offset).await.err(),
+                read.events_by_slices_from_snapshots(None, 0..=255, &offset).await.err(),
+                read.events_by_tag("green", &offset).await.err(),
+                read.all_events(&offset).await.err(),
+            ] {
+                assert!(matches!(&refused, Some(Error::Invalid { message }) if message.contains("filter")), "{refused:?}");
+            }
+        }
+        let mut names = read.current_persistence_ids_after(&Offset::START).await.expect("the query starts");
+        let (_, offset) = names.try_next().await.expect("is read").expect("has an id");
+        assert!(matches!(read.all_events(&offset).await.err(), Some(Error::Invalid { .. })));
+        assert!(read.events_by_tag("green", &"positions:4,0=1".parse().expect("the form of 0.2.0")).await.is_ok());
     }
 }
 

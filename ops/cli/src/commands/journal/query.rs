@@ -1,6 +1,7 @@
 //! `cairn journal query`: the events of many journals, with one offset to resume from.
 
-use cairn_client::{Subscription, SubscriptionOffset};
+use cairn_client::{Error, Subscription, SubscriptionOffset};
+use cairn_machine::TimeRange;
 use clap::Args;
 use serde::Serialize;
 
@@ -9,12 +10,13 @@ use crate::client::cluster::connect;
 use crate::global_options::GlobalOptions;
 use crate::output::{Format, Item, eprint_line};
 use crate::process::signals;
-use crate::text::times::EventTimes;
+use crate::text::times::{EventTimes, time};
 
 /// Footer of `cairn journal query --help`.
 pub const HELP: &str = "\
 An event must match all filters. Each journal's events are in order. The offset
-to resume from is printed at the end, and with each event in JSON.";
+to resume from is printed at the end, and with each event in JSON. It needs the
+same filters, and in place of an age the time that is printed with it.";
 
 /// Arguments of `cairn journal query`.
 #[derive(Debug, Args)]
@@ -59,7 +61,7 @@ impl Item for MatchView {
 /// Runs `cairn journal query`.
 ///
 /// # Errors
-/// If the offset is not of this cluster, or the subscription fails.
+/// If the offset is not of this cluster and these filters, or the subscription fails.
 pub async fn run(arguments: &QueryArguments, options: &GlobalOptions) -> anyhow::Result<()> {
     let (mut progress, times) = (Progress::default(), arguments.times.range()?);
     let ended = signals::interruptible(async {
@@ -77,14 +79,24 @@ pub async fn run(arguments: &QueryArguments, options: &GlobalOptions) -> anyhow:
     if progress.printed == 0 && arguments.prefix.ends_with('*') {
         eprint_line(format_args!("cairn: --prefix is not a pattern; try it without the `*`"));
     }
+    let error = ended.as_ref().err().and_then(|error| error.downcast_ref());
+    if matches!(error, Some(Error::Invalid { message }) if message.contains("time range")) {
+        eprint_line(format_args!("cairn: pass --since and --until as they were printed with the offset, not as an age"));
+    }
     // After an error, the offset that was given is not repeated: it may be the cause.
     let is_useful = |offset: &&SubscriptionOffset| {
         **offset != SubscriptionOffset::START && (ended.is_ok() || Some(*offset) != arguments.after.as_ref())
     };
     if let Some(offset) = progress.events.as_ref().map(Subscription::offset).filter(is_useful) {
-        eprint_line(format_args!("cairn: {} event(s); resume with --after {offset}", progress.printed));
+        eprint_line(format_args!("cairn: {} event(s); resume with --after {offset}{}", progress.printed, time_flags(times)));
     }
     ended
+}
+
+/// The flags that select the same times again, which an age would not.
+fn time_flags(times: TimeRange) -> String {
+    let flag = |name, bound, unset| if bound == unset { String::new() } else { format!(" --{name} {}", time(bound)) };
+    flag("since", times.since, TimeRange::ALL.since) + &flag("until", times.until, TimeRange::ALL.until)
 }
 
 /// What is left of a query after an interruption.
