@@ -51,6 +51,10 @@ jvm-manual:
     cargo build --release
     mvn -f client/jvm -pl pekko -am test -Dgroups=manual -DexcludedGroups= -Dcairn.binary=target/release/cairn
 
+# Run the Pekko plugin's tests on older versions of Pekko.
+jvm-versions:
+    client/jvm/check --versions
+
 # Migrate what the real JDBC and Akka.NET plugins wrote. Needs PostgreSQL, Java, Maven and the .NET 10 SDK.
 migrations:
     mvn -f client/jvm -pl pekko -am test -Dtest=MigrationTest -Dsurefire.failIfNoSpecifiedTests=false -DexcludedGroups=
@@ -60,8 +64,9 @@ migrations:
 dotnet-bench *arguments:
     cargo build --release
     CAIRN="${CARGO_TARGET_DIR:-$PWD/target}/release/cairn" dotnet run -c Release --project client/dotnet/bench -- {{arguments}}
+
 # Run the checks that are too slow for `check`.
-slow: compat migrations (fuzz "60")
+slow: compat migrations jvm-versions (fuzz "60")
     cargo simulate run --seeds 200
     cargo simulate run --seeds 50 --backup
     cargo simulate run --seeds 100 --discovery

@@ -9,6 +9,7 @@
   </parent>
 
   <artifactId>cairn-akka_2.13</artifactId>
+  <name>Cairn for Akka</name>
   <description>The Pekko plugins, translated to Akka 2.6 at build time</description>
 
   <dependencies>
@@ -17,15 +18,18 @@
       <artifactId>cairn-client</artifactId>
       <version>${project.version}</version>
     </dependency>
+    <!-- Provided, because all of an application's Akka modules must have one version. -->
     <dependency>
       <groupId>com.typesafe.akka</groupId>
       <artifactId>akka-persistence_2.13</artifactId>
       <version>${akka.version}</version>
+      <scope>provided</scope>
     </dependency>
     <dependency>
       <groupId>com.typesafe.akka</groupId>
       <artifactId>akka-persistence-query_2.13</artifactId>
       <version>${akka.version}</version>
+      <scope>provided</scope>
     </dependency>
     <dependency>
       <groupId>cairn</groupId>
@@ -47,6 +51,12 @@
     <dependency>
       <groupId>com.typesafe.akka</groupId>
       <artifactId>akka-persistence-typed_2.13</artifactId>
+      <version>${akka.version}</version>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
+      <groupId>com.typesafe.akka</groupId>
+      <artifactId>akka-cluster-sharding-typed_2.13</artifactId>
       <version>${akka.version}</version>
       <scope>test</scope>
     </dependency>
@@ -107,8 +117,8 @@
               <target>
                 <delete dir="${translated}"/>
                 <copy todir="${translated}" encoding="UTF-8" preservelastmodified="true" includeEmptyDirs="false">
-                  <!-- These tests use Pekko Projection and pekko-persistence-jdbc, or measure Pekko. -->
-                  <fileset dir="${project.basedir}/../pekko/src" excludes="test/**/projection/**,test/**/jdbc/**,test/**/Features.java"/>
+                  <!-- These use Pekko Projection, pekko-persistence-jdbc or an interface that Akka lacks, or measure Pekko. -->
+                  <fileset dir="${project.basedir}/../pekko/src" excludes="test/**/projection/**,test/**/jdbc/**,test/**/Features.java,**/WithLastSequenceNumber.java"/>
                   <filtermapper>
                     <replacestring from="pekko" to="akka"/>
                   </filtermapper>

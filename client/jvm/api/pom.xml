@@ -9,20 +9,39 @@
   </parent>
 
   <artifactId>cairn-api</artifactId>
-  <description>Messages and gRPC stubs, generated from Cairn's schema</description>
+  <name>Cairn API</name>
+  <description>Messages and gRPC stubs from Cairn's schema, with their own gRPC, Netty and protobuf in the package cairn.shaded</description>
 
+  <properties>
+    <grpc.version>1.86.0</grpc.version>
+    <protobuf.version>4.37.1</protobuf.version>
+  </properties>
+
+  <!-- All are copied into the jar. They are optional so that neither an application nor another module inherits them. -->
   <dependencies>
+    <dependency>
+      <groupId>com.google.protobuf</groupId>
+      <artifactId>protobuf-java</artifactId>
+      <version>${protobuf.version}</version>
+      <optional>true</optional>
+    </dependency>
+    <dependency>
+      <groupId>io.grpc</groupId>
+      <artifactId>grpc-netty</artifactId>
+      <version>${grpc.version}</version>
+      <optional>true</optional>
+    </dependency>
     <dependency>
       <groupId>io.grpc</groupId>
       <artifactId>grpc-protobuf</artifactId>
+      <version>${grpc.version}</version>
+      <optional>true</optional>
     </dependency>
     <dependency>
       <groupId>io.grpc</groupId>
       <artifactId>grpc-stub</artifactId>
-    </dependency>
-    <dependency>
-      <groupId>com.google.protobuf</groupId>
-      <artifactId>protobuf-java</artifactId>
+      <version>${grpc.version}</version>
+      <optional>true</optional>
     </dependency>
   </dependencies>
 
@@ -59,6 +78,97 @@
         <configuration>
           <!-- Generated code is not linted. -->
           <compilerArgs combine.self="override"/>
+        </configuration>
+      </plugin>
+      <!-- The other modules compile against the relocated names, so the jar is built as soon as the classes are. -->
+      <plugin>
+        <artifactId>maven-jar-plugin</artifactId>
+        <executions>
+          <execution>
+            <id>default-jar</id>
+            <phase>compile</phase>
+            <configuration>
+              <!-- Otherwise a second build would relocate the jar of the first. -->
+              <forceCreation>true</forceCreation>
+            </configuration>
+          </execution>
+        </executions>
+      </plugin>
+      <plugin>
+        <artifactId>maven-shade-plugin</artifactId>
+        <version>3.6.2</version>
+        <executions>
+          <execution>
+            <phase>compile</phase>
+            <goals>
+              <goal>shade</goal>
+            </goals>
+          </execution>
+        </executions>
+        <configuration>
+          <createDependencyReducedPom>false</createDependencyReducedPom>
+          <relocations>
+            <relocation>
+              <pattern>com.google.</pattern>
+              <shadedPattern>cairn.shaded.com.google.</shadedPattern>
+            </relocation>
+            <relocation>
+              <pattern>io.grpc.</pattern>
+              <shadedPattern>cairn.shaded.io.grpc.</shadedPattern>
+            </relocation>
+            <relocation>
+              <pattern>io.netty.</pattern>
+              <shadedPattern>cairn.shaded.io.netty.</shadedPattern>
+            </relocation>
+            <relocation>
+              <pattern>io.perfmark.</pattern>
+              <shadedPattern>cairn.shaded.io.perfmark.</shadedPattern>
+            </relocation>
+            <relocation>
+              <pattern>javax.annotation.</pattern>
+              <shadedPattern>cairn.shaded.javax.annotation.</shadedPattern>
+            </relocation>
+            <relocation>
+              <pattern>org.jspecify.</pattern>
+              <shadedPattern>cairn.shaded.org.jspecify.</shadedPattern>
+            </relocation>
+          </relocations>
+          <artifactSet>
+            <excludes>
+              <exclude>com.google.android:annotations</exclude>
+              <exclude>org.codehaus.mojo:animal-sniffer-annotations</exclude>
+            </excludes>
+          </artifactSet>
+          <filters>
+            <filter>
+              <artifact>com.google.api.grpc:proto-google-common-protos</artifact>
+              <includes>
+                <include>com/google/rpc/**</include>
+              </includes>
+            </filter>
+            <filter>
+              <artifact>*:*</artifact>
+              <includes>
+                <include>**/*.class</include>
+                <include>META-INF/services/io.grpc.*</include>
+                <include>META-INF/CAIRN-*</include>
+              </includes>
+              <excludes>
+                <exclude>**/module-info.class</exclude>
+                <exclude>META-INF/versions/**</exclude>
+              </excludes>
+            </filter>
+          </filters>
+          <transformers>
+            <transformer implementation="org.apache.maven.plugins.shade.resource.ServicesResourceTransformer"/>
+            <transformer implementation="org.apache.maven.plugins.shade.resource.ManifestResourceTransformer"/>
+          </transformers>
+        </configuration>
+      </plugin>
+      <plugin>
+        <artifactId>maven-javadoc-plugin</artifactId>
+        <configuration>
+          <doclint>none</doclint>
         </configuration>
       </plugin>
     </plugins>

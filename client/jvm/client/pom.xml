@@ -9,6 +9,7 @@
   </parent>
 
   <artifactId>cairn-client</artifactId>
+  <name>Cairn Java client</name>
   <description>An asynchronous Java client for Cairn</description>
 
   <dependencies>
@@ -16,11 +17,6 @@
       <groupId>cairn</groupId>
       <artifactId>cairn-api</artifactId>
       <version>${project.version}</version>
-    </dependency>
-    <dependency>
-      <groupId>io.grpc</groupId>
-      <artifactId>grpc-netty-shaded</artifactId>
-      <scope>runtime</scope>
     </dependency>
     <dependency>
       <groupId>cairn</groupId>
@@ -34,4 +30,15 @@
       <scope>test</scope>
     </dependency>
   </dependencies>
+
+  <build>
+    <plugins>
+      <plugin>
+        <artifactId>maven-surefire-plugin</artifactId>
+        <configuration>
+          <argLine>"-Djdk.net.hosts.file=${project.basedir}/src/test/hosts"</argLine>
+        </configuration>
+      </plugin>
+    </plugins>
+  </build>
 </project>

@@ -9,6 +9,7 @@
   </parent>
 
   <artifactId>cairn-example</artifactId>
+  <name>Cairn example</name>
   <description>A shopping cart with a projection</description>
 
   <dependencyManagement>
@@ -66,6 +67,8 @@
 
   <properties>
     <maven.install.skip>true</maven.install.skip>
+    <maven.source.skip>true</maven.source.skip>
+    <maven.javadoc.skip>true</maven.javadoc.skip>
     <maven.compiler.parameters>true</maven.compiler.parameters>
   </properties>
 

@@ -9,6 +9,7 @@
   </parent>
 
   <artifactId>cairn-pekko_2.13</artifactId>
+  <name>Cairn for Pekko</name>
   <description>Journal, snapshot store, read journal and durable state store for Apache Pekko</description>
 
   <dependencyManagement>
@@ -29,15 +30,18 @@
       <artifactId>cairn-client</artifactId>
       <version>${project.version}</version>
     </dependency>
+    <!-- Provided, because all of an application's Pekko modules must have one version. -->
     <dependency>
       <groupId>org.apache.pekko</groupId>
       <artifactId>pekko-persistence_2.13</artifactId>
       <version>${pekko.version}</version>
+      <scope>provided</scope>
     </dependency>
     <dependency>
       <groupId>org.apache.pekko</groupId>
       <artifactId>pekko-persistence-query_2.13</artifactId>
       <version>${pekko.version}</version>
+      <scope>provided</scope>
     </dependency>
     <dependency>
       <groupId>cairn</groupId>
@@ -59,6 +63,12 @@
     <dependency>
       <groupId>org.apache.pekko</groupId>
       <artifactId>pekko-persistence-typed_2.13</artifactId>
+      <version>${pekko.version}</version>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.pekko</groupId>
+      <artifactId>pekko-cluster-sharding-typed_2.13</artifactId>
       <version>${pekko.version}</version>
       <scope>test</scope>
     </dependency>

@@ -9,6 +9,7 @@
   </parent>
 
   <artifactId>cairn-test-cluster</artifactId>
+  <name>Cairn test cluster</name>
   <description>A cluster of three local processes, for tests</description>
 
   <dependencies>
@@ -16,11 +17,6 @@
       <groupId>cairn</groupId>
       <artifactId>cairn-api</artifactId>
       <version>${project.version}</version>
-    </dependency>
-    <dependency>
-      <groupId>io.grpc</groupId>
-      <artifactId>grpc-netty-shaded</artifactId>
-      <scope>runtime</scope>
     </dependency>
   </dependencies>
 </project>

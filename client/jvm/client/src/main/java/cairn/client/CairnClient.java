@@ -31,7 +31,7 @@ import cairn.api.v1.SubscribeResponse;
 import cairn.api.v1.WriteOutcome;
 import cairn.api.v1.WriteRequest;
 import cairn.api.v1.WriteResponse;
-import com.google.protobuf.ByteString;
+import cairn.shaded.com.google.protobuf.ByteString;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
@@ -108,8 +108,11 @@ public final class CairnClient implements AutoCloseable {
   private static void checkOutcomes(
       Attempt<WriteResponse> attempt, WriteRequest request, WriteResponse response) {
     List<WriteOutcome> outcomes = response.getOutcomesList();
-    if (outcomes.size() == request.getAtomicWritesCount()
-        && outcomes.stream().allMatch(WriteOutcome::hasStored)) {
+    int stored = 0;
+    for (WriteOutcome outcome : outcomes) {
+      stored += outcome.hasStored() ? 1 : 0;
+    }
+    if (stored == request.getAtomicWritesCount() && stored == outcomes.size()) {
       attempt.succeed(response);
       return;
     }
@@ -126,7 +129,7 @@ public final class CairnClient implements AutoCloseable {
           case REASON_CONFLICT -> refusal.getHighest() < request.getAfter();
           default -> true;
         };
-    if (outcomes.stream().anyMatch(WriteOutcome::hasStored)) {
+    if (stored > 0) {
       attempt.fail(refusal.toBuilder().setApplied(Applied.APPLIED_MAYBE).build());
     } else if (earlierAttemptMayBeStored) {
       attempt.fail(refusal);

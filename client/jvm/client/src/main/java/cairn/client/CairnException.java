@@ -31,7 +31,7 @@ public class CairnException extends RuntimeException {
     return failure;
   }
 
-  /** The reason of the last attempt's failure. */
+  /** The reason of the last attempt's failure. An error in this process has none: UNSPECIFIED. */
   public Reason reason() {
     return failure.getReason();
   }

@@ -168,6 +168,16 @@ public final class ClientSettings {
       throw new IllegalArgumentException(
           "a token needs TLS; turn TLS on, or allow plaintext tokens");
     }
+    if (values.tls != null && values.tls.serverName().isEmpty()) {
+      for (String endpoint : values.endpoints) {
+        if (endpoint.contains("_")) {
+          throw new IllegalArgumentException(
+              "Java cannot verify a certificate for "
+                  + endpoint
+                  + ", because of the underscore; set a TLS server name without one");
+        }
+      }
+    }
     return this;
   }
 

@@ -1,29 +1,19 @@
 package cairn.client;
 
-import io.grpc.ChannelCredentials;
-import io.grpc.Grpc;
-import io.grpc.InsecureChannelCredentials;
-import io.grpc.ManagedChannelBuilder;
-import io.grpc.TlsChannelCredentials;
+import cairn.shaded.io.grpc.ChannelCredentials;
+import cairn.shaded.io.grpc.InsecureChannelCredentials;
+import cairn.shaded.io.grpc.TlsChannelCredentials;
 import java.io.ByteArrayInputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
-import java.security.GeneralSecurityException;
-import java.security.KeyFactory;
-import java.security.PublicKey;
-import java.security.Signature;
 import java.security.cert.Certificate;
 import java.security.cert.CertificateException;
 import java.security.cert.CertificateFactory;
-import java.security.spec.PKCS8EncodedKeySpec;
-import java.util.Base64;
 import java.util.List;
 import java.util.Optional;
-import java.util.regex.Matcher;
-import java.util.regex.Pattern;
 
 /** The contents of a client's token and certificate files at one moment. */
 record Credentials(
@@ -33,7 +23,6 @@ record Credentials(
     Optional<String> key,
     Optional<String> token) {
   private static final int FILE_BYTES_MAX = 1 << 20;
-  private static final Pattern KEY = Pattern.compile("-----BEGIN PRIVATE KEY-----([^-]*)-----END");
 
   /** Reads the files. Throws an {@link IllegalArgumentException} that names an unreadable one. */
   static Credentials read(ClientSettings settings) {
@@ -64,21 +53,11 @@ record Credentials(
    */
   Credentials checked() {
     ca.ifPresent(text -> certificates(text, tls.flatMap(TlsSettings::caFile).orElseThrow()));
-    certificate.ifPresent(text ->
-        checkKey(
-            certificates(text, tls.flatMap(TlsSettings::certFile).orElseThrow())
-                .getFirst()
-                .getPublicKey()));
+    key.ifPresent(_ -> pkcs8Key());
     return this;
   }
 
-  ManagedChannelBuilder<?> channelTo(String target) {
-    ManagedChannelBuilder<?> builder = Grpc.newChannelBuilder(target, channelCredentials());
-    tls.flatMap(TlsSettings::serverName).ifPresent(builder::overrideAuthority);
-    return builder;
-  }
-
-  private ChannelCredentials channelCredentials() {
+  ChannelCredentials forChannel() {
     if (tls.isEmpty()) {
       return InsecureChannelCredentials.create();
     }
@@ -88,7 +67,7 @@ record Credentials(
         builder.trustManager(stream(ca.get()));
       }
       if (certificate.isPresent()) {
-        builder.keyManager(stream(certificate.get()), stream(key.orElseThrow()));
+        builder.keyManager(stream(certificate.get()), stream(pkcs8Key()));
       }
     } catch (IOException impossible) {
       throw new AssertionError("reading from memory failed", impossible);
@@ -110,41 +89,13 @@ record Credentials(
     }
   }
 
-  private void checkKey(PublicKey publicKey) {
-    Path file = tls.flatMap(TlsSettings::keyFile).orElseThrow();
-    Matcher pem = KEY.matcher(key.orElseThrow());
-    if (!pem.find()) {
-      throw new IllegalArgumentException(
-          file
-              + " must hold an unencrypted PKCS#8 key; convert it with `openssl pkcs8 -topk8"
-              + " -nocrypt`");
-    }
-    if (!isPair(pem.group(1), publicKey)) {
-      throw new IllegalArgumentException(
-          file + " is not the key of " + tls.flatMap(TlsSettings::certFile).orElseThrow());
-    }
-  }
-
-  private static boolean isPair(String privateKey, PublicKey publicKey) {
-    String algorithm = publicKey.getAlgorithm();
-    try {
-      Signature signature =
-          Signature.getInstance(
-              switch (algorithm) {
-                case "EC" -> "SHA256withECDSA";
-                case "RSA" -> "SHA256withRSA";
-                default -> algorithm;
-              });
-      signature.initSign(
-          KeyFactory.getInstance(algorithm)
-              .generatePrivate(
-                  new PKCS8EncodedKeySpec(Base64.getMimeDecoder().decode(privateKey))));
-      byte[] proof = signature.sign();
-      signature.initVerify(publicKey);
-      return signature.verify(proof);
-    } catch (GeneralSecurityException | IllegalArgumentException invalid) {
-      return false;
-    }
+  private String pkcs8Key() {
+    Path certFile = tls.flatMap(TlsSettings::certFile).orElseThrow();
+    return PrivateKeys.toPkcs8(
+        key.orElseThrow(),
+        tls.flatMap(TlsSettings::keyFile).orElseThrow(),
+        certificates(certificate.orElseThrow(), certFile).getFirst().getPublicKey(),
+        certFile);
   }
 
   private static String text(Path file) {

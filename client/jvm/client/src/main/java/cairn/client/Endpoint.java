@@ -1,70 +1,59 @@
 package cairn.client;
 
-import io.grpc.CallOptions;
-import io.grpc.ClientCall;
-import io.grpc.ConnectivityState;
-import io.grpc.ManagedChannel;
-import io.grpc.Metadata;
-import io.grpc.MethodDescriptor;
-import java.util.ArrayList;
-import java.util.List;
+import cairn.shaded.io.grpc.CallOptions;
+import cairn.shaded.io.grpc.ClientCall;
+import cairn.shaded.io.grpc.Grpc;
+import cairn.shaded.io.grpc.ManagedChannel;
+import cairn.shaded.io.grpc.Metadata;
+import cairn.shaded.io.grpc.MethodDescriptor;
+import cairn.shaded.io.grpc.netty.NettyChannelBuilder;
+import cairn.shaded.io.netty.channel.EventLoop;
+import cairn.shaded.io.netty.channel.socket.nio.NioSocketChannel;
 import java.util.Objects;
 import java.util.concurrent.Executor;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
 
-/** The connection to one address. */
+/** One connection to one address. */
 final class Endpoint {
-  private static final long RECONNECT_INTERVAL_NANOS = TimeUnit.MILLISECONDS.toNanos(250);
-
   final String address;
-  private final List<ManagedChannel> retired = new ArrayList<>();
-  private final Executor loop;
+  final long created = System.nanoTime();
+  private final Executor tasks;
   private final Supplier<Metadata> headers;
-  private ManagedChannel channel;
+  private final ManagedChannel channel;
   private Pipeline pipeline;
   private Pipeline inlineReads;
-  private long lastReconnect = System.nanoTime();
 
-  Endpoint(String address, Credentials credentials, Executor loop, Supplier<Metadata> headers) {
+  /** {@code tasks} runs its tasks on {@code loop}. */
+  Endpoint(
+      String address,
+      Credentials credentials,
+      EventLoop loop,
+      Executor tasks,
+      Supplier<Metadata> headers) {
     this.address = address;
-    this.loop = loop;
+    this.tasks = tasks;
     this.headers = headers;
-    this.channel = newChannel(credentials);
-  }
-
-  private ManagedChannel newChannel(Credentials credentials) {
-    return credentials
-        .channelTo("dns:///" + address)
-        .executor(loop)
-        .maxInboundMessageSize(Limits.MESSAGE_BYTES_MAX)
-        // gRPC's own retries would hide attempts that may have been applied.
-        .disableRetry()
-        .keepAliveTime(10, TimeUnit.SECONDS)
-        .keepAliveTimeout(10, TimeUnit.SECONDS)
-        .build();
-  }
-
-  /** Uses new credentials for later calls. Calls in progress finish on the old connection. */
-  void reconnect(Credentials credentials) {
-    ManagedChannel next = newChannel(credentials);
-    retired.removeIf(ManagedChannel::isTerminated);
-    retired.add(channel.shutdown());
-    channel = next;
-    Stream.of(pipeline, inlineReads).filter(Objects::nonNull).forEach(Pipeline::retire);
-    pipeline = null;
-    inlineReads = null;
+    NettyChannelBuilder builder =
+        (NettyChannelBuilder)
+            Grpc.newChannelBuilder(
+                HostResolver.TARGET, credentials.forChannel(), HostResolver.registryFor(address));
+    credentials.tls().flatMap(TlsSettings::serverName).ifPresent(builder::overrideAuthority);
+    channel =
+        builder
+            .eventLoopGroup(loop)
+            .channelType(NioSocketChannel.class)
+            .executor(tasks)
+            .maxInboundMessageSize(Limits.MESSAGE_BYTES_MAX)
+            // gRPC's own retries would hide attempts that may have been applied.
+            .disableRetry()
+            .keepAliveTime(10, TimeUnit.SECONDS)
+            .keepAliveTimeout(10, TimeUnit.SECONDS)
+            .build();
   }
 
   <Q, R> ClientCall<Q, R> start(MethodDescriptor<Q, R> method, ClientCall.Listener<R> listener) {
-    // After a long outage, gRPC would wait up to two minutes before it connects again.
-    long now = System.nanoTime();
-    if (now - lastReconnect > RECONNECT_INTERVAL_NANOS
-        && channel.getState(false) == ConnectivityState.TRANSIENT_FAILURE) {
-      lastReconnect = now;
-      channel.resetConnectBackoff();
-    }
     ClientCall<Q, R> call = channel.newCall(method, CallOptions.DEFAULT);
     call.start(listener, headers.get());
     return call;
@@ -89,11 +78,20 @@ final class Endpoint {
   }
 
   private Pipeline reopened(Pipeline last) {
-    return last == null || last.isClosed() ? new Pipeline(this, loop) : last;
+    return last == null || last.isClosed() ? new Pipeline(this, tasks) : last;
+  }
+
+  /** Closes the connection once its calls have ended. Later calls fail, and are retried. */
+  void retire() {
+    channel.shutdown();
+    Stream.of(pipeline, inlineReads).filter(Objects::nonNull).forEach(Pipeline::retire);
+  }
+
+  boolean isTerminated() {
+    return channel.isTerminated();
   }
 
   void close() {
     channel.shutdownNow();
-    retired.forEach(ManagedChannel::shutdownNow);
   }
 }

@@ -1,11 +1,14 @@
 package cairn.client;
 
-import io.grpc.Metadata;
+import cairn.shaded.io.grpc.Metadata;
+import cairn.shaded.io.netty.channel.EventLoop;
 import java.lang.System.Logger.Level;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.Executor;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
+import java.util.stream.IntStream;
 
 /** The endpoints of one cluster, the one in use, and the credentials for them. */
 final class Endpoints {
@@ -15,41 +18,72 @@ final class Endpoints {
       Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
   private static final long RELOAD_INTERVAL_NANOS = TimeUnit.SECONDS.toNanos(2);
 
+  /** Failures come in bursts, and each new connection costs a handshake. */
+  private static final long RECONNECT_INTERVAL_NANOS = TimeUnit.MILLISECONDS.toNanos(250);
+
   private final ClientSettings settings;
-  private final List<Endpoint> all;
+  private final EventLoop loop;
+  private final Executor tasks;
+  private final List<Endpoint> retired = new ArrayList<>();
+
+  /** The connection to each address, or null until one is needed. */
+  private final Endpoint[] connections;
+
   private int current;
   private String clusterId;
   private Credentials credentials;
   private long nextReload = System.nanoTime();
   private String reloadError = "";
 
-  Endpoints(ClientSettings settings, Executor loop) {
+  Endpoints(ClientSettings settings, EventLoop loop, Executor tasks) {
     this.settings = settings;
+    this.loop = loop;
+    this.tasks = tasks;
     credentials = Credentials.read(settings).checked();
-    all =
-        settings.endpoints().stream()
-            .map(address -> new Endpoint(address, credentials, loop, this::headers))
-            .toList();
+    connections = new Endpoint[settings.endpoints().size()];
     // Spreads the clients of an application over the nodes.
-    current = ThreadLocalRandom.current().nextInt(all.size());
+    current = ThreadLocalRandom.current().nextInt(size());
   }
 
   int size() {
-    return all.size();
+    return connections.length;
   }
 
-  Endpoint current() {
-    if (System.nanoTime() - nextReload >= 0) {
+  Endpoint current(long now) {
+    if (now - nextReload >= 0) {
       reload();
     }
-    return all.get(current);
+    if (connections[current] == null) {
+      connections[current] =
+          new Endpoint(settings.endpoints().get(current), credentials, loop, tasks, this::headers);
+    }
+    return connections[current];
   }
 
-  /** Moves on to the next endpoint, unless another call has already left the failed one. */
+  /**
+   * Moves on to the next address, unless another call has already left the failed one. That gets a
+   * new connection too, so that a load balancer can choose another node.
+   */
   void failOver(Endpoint failed) {
-    if (all.get(current) == failed) {
-      current = (current + 1) % all.size();
+    if (connections[current] == failed) {
+      if (System.nanoTime() - failed.created > RECONNECT_INTERVAL_NANOS) {
+        retire(current);
+      }
+      current = (current + 1) % size();
     }
+  }
+
+  private void retire(int index) {
+    if (connections[index] != null) {
+      retired.removeIf(Endpoint::isTerminated);
+      retired.add(connections[index]);
+      connections[index].retire();
+      connections[index] = null;
+    }
+  }
+
+  private void retireAll() {
+    IntStream.range(0, size()).forEach(this::retire);
   }
 
   /**
@@ -64,9 +98,8 @@ final class Endpoints {
     try {
       Credentials latest = Credentials.read(settings);
       if (!latest.equals(credentials)) {
-        latest.checked();
-        all.forEach(endpoint -> endpoint.reconnect(latest));
-        credentials = latest;
+        credentials = latest.checked();
+        retireAll();
       }
       reloadError = "";
     } catch (IllegalArgumentException invalid) {
@@ -93,7 +126,8 @@ final class Endpoints {
   }
 
   void close() {
-    all.forEach(Endpoint::close);
+    retireAll();
+    retired.forEach(Endpoint::close);
   }
 
   private Metadata headers() {

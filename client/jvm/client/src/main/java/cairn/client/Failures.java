@@ -4,13 +4,16 @@ import cairn.api.v1.Applied;
 import cairn.api.v1.Failure;
 import cairn.api.v1.Reason;
 import cairn.api.v1.Retry;
-import com.google.protobuf.Any;
-import com.google.protobuf.InvalidProtocolBufferException;
-import io.grpc.Metadata;
-import io.grpc.Status;
+import cairn.shaded.com.google.protobuf.Any;
+import cairn.shaded.com.google.protobuf.InvalidProtocolBufferException;
+import cairn.shaded.io.grpc.Metadata;
+import cairn.shaded.io.grpc.Status;
+import java.lang.System.Logger.Level;
 import java.security.cert.CertificateException;
+import java.util.Objects;
 import java.util.Optional;
 import java.util.regex.Pattern;
+import java.util.stream.Stream;
 import javax.net.ssl.SSLException;
 
 /** Expresses every error of an attempt as a {@link Failure}. */
@@ -18,9 +21,9 @@ final class Failures {
   private static final Metadata.Key<byte[]> DETAILS =
       Metadata.Key.of("grpc-status-details-bin", Metadata.BINARY_BYTE_MARSHALLER);
 
-  // The wordings of BoringSSL and of the JDK, which have no exception types for these cases.
+  // The wordings of Netty and of the JDK, which have no exception types for these cases.
   private static final Pattern NOT_TLS =
-      Pattern.compile("not an SSL/TLS record|WRONG_VERSION_NUMBER|Unrecognized SSL message");
+      Pattern.compile("not an SSL/TLS record|Unrecognized SSL message");
   private static final Pattern CERTIFICATE_ALERT =
       Pattern.compile("(?i)alert.*(certificate|unknown_ca|decrypt_error)");
 
@@ -32,7 +35,7 @@ final class Failures {
     String message = describe(status);
     if (details != null) {
       try {
-        for (Any detail : com.google.rpc.Status.parseFrom(details).getDetailsList()) {
+        for (Any detail : cairn.shaded.com.google.rpc.Status.parseFrom(details).getDetailsList()) {
           if (detail.is(Failure.class)) {
             return detail.unpack(Failure.class);
           }
@@ -46,7 +49,33 @@ final class Failures {
     }
     return tlsMismatch(status.getCause())
         .map(text -> permanent(Reason.REASON_UNAUTHENTICATED, text))
+        .or(() -> localCause(status).map(Failures::local))
         .orElse(unavailable(message));
+  }
+
+  /** gRPC turns an exception of its own code, or of a callback, into the status of the call. */
+  private static Optional<Throwable> localCause(Status status) {
+    boolean wasThrown =
+        status.getCode() == Status.Code.CANCELLED || status.getCode() == Status.Code.INTERNAL;
+    return Stream.iterate(status.getCause(), Objects::nonNull, Throwable::getCause)
+        .filter(cause -> cause instanceof Error || wasThrown && cause instanceof RuntimeException)
+        .findFirst();
+  }
+
+  /** An unexpected exception in this process. Its stack trace is logged. */
+  static Failure local(Throwable error) {
+    System.getLogger(CairnClient.class.getName())
+        .log(Level.ERROR, "Cairn's client failed unexpectedly", error);
+    return local("an error in this process, not in the cluster: " + error);
+  }
+
+  /** A failure that no node has caused, which therefore has no reason. */
+  static Failure local(String message) {
+    return permanent(Reason.REASON_UNSPECIFIED, message);
+  }
+
+  static boolean isLocal(Failure failure) {
+    return failure.getReason() == Reason.REASON_UNSPECIFIED;
   }
 
   /** Tells a handshake that cannot succeed from one that was interrupted. */

@@ -41,28 +41,31 @@ public final class Limits {
     atMost(write.getEventsCount(), ATOMIC_WRITE_EVENTS_MAX, "events in an atomic write");
     atMost(write.getSerializedSize(), ATOMIC_WRITE_BYTES_MAX, "bytes in an atomic write");
     for (Event event : write.getEventsList()) {
-      atMost(bytes(event.getPayload().getManifest()), MANIFEST_BYTES_MAX, "bytes in a manifest");
-      atMost(bytes(event.getAdapterManifest()), MANIFEST_BYTES_MAX, "bytes in an adapter manifest");
-      atMost(bytes(event.getMetadata().getManifest()), MANIFEST_BYTES_MAX, "bytes in a manifest");
+      textAtMost(event.getPayload().getManifest(), MANIFEST_BYTES_MAX, "bytes in a manifest");
+      textAtMost(event.getAdapterManifest(), MANIFEST_BYTES_MAX, "bytes in an adapter manifest");
+      textAtMost(event.getMetadata().getManifest(), MANIFEST_BYTES_MAX, "bytes in a manifest");
       atMost(event.getMetadata().getData().size(), METADATA_BYTES_MAX, "bytes of metadata");
       atMost(event.getTagsCount(), TAGS_MAX, "tags on an event");
       for (String tag : event.getTagsList()) {
         if (tag.isEmpty()) {
           throw new IllegalArgumentException("a tag is empty; leave it out");
         }
-        atMost(bytes(tag), TAG_BYTES_MAX, "bytes in a tag");
+        textAtMost(tag, TAG_BYTES_MAX, "bytes in a tag");
       }
     }
   }
 
   /** Protobuf would encode an unpaired surrogate as "?", so that two ids would share a journal. */
   static void checkPersistenceId(String persistenceId) {
-    atMost(bytes(persistenceId), PERSISTENCE_ID_BYTES_MAX, "bytes in a persistence id");
-    if (persistenceId
-        .codePoints()
-        .anyMatch(point -> Character.getType(point) == Character.SURROGATE)) {
-      throw new IllegalArgumentException(
-          "the persistence id has an unpaired surrogate; use valid Unicode");
+    textAtMost(persistenceId, PERSISTENCE_ID_BYTES_MAX, "bytes in a persistence id");
+    for (int index = 0; index < persistenceId.length(); index++) {
+      int point = persistenceId.codePointAt(index);
+      if (Character.isSupplementaryCodePoint(point)) {
+        index++;
+      } else if (Character.isSurrogate((char) point)) {
+        throw new IllegalArgumentException(
+            "the persistence id has an unpaired surrogate; use valid Unicode");
+      }
     }
   }
 
@@ -72,7 +75,10 @@ public final class Limits {
     }
   }
 
-  private static int bytes(String text) {
-    return text.getBytes(StandardCharsets.UTF_8).length;
+  private static void textAtMost(String text, int limit, String what) {
+    // A char takes at most three bytes, so short texts need no encoding.
+    if (text.length() > limit / 3) {
+      atMost(text.getBytes(StandardCharsets.UTF_8).length, limit, what);
+    }
   }
 }

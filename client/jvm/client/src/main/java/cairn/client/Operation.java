@@ -6,8 +6,6 @@ import cairn.api.v1.Reason;
 import cairn.api.v1.Retry;
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Future;
-import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
@@ -25,11 +23,9 @@ final class Operation<T> {
 
   final CompletableFuture<T> result = new CompletableFuture<>();
 
-  private final ScheduledExecutorService loop;
-  private final Endpoints endpoints;
+  private final Scheduler scheduler;
   private final Supplier<String> description;
   private final Consumer<Attempt<T>> body;
-  private final long timeoutNanos;
   private final long started = System.nanoTime();
 
   private Try latest;
@@ -38,44 +34,54 @@ final class Operation<T> {
   private long pauseMillis = PAUSE_MILLIS_MIN;
   private int refusals;
   private boolean mayBeApplied;
+  private boolean finished;
 
-  Operation(
-      ScheduledExecutorService loop,
-      Endpoints endpoints,
-      Duration timeout,
-      Supplier<String> description,
-      Consumer<Attempt<T>> body) {
-    this.loop = loop;
-    this.endpoints = endpoints;
+  Operation(Scheduler scheduler, Supplier<String> description, Consumer<Attempt<T>> body) {
+    this.scheduler = scheduler;
     this.description = description;
     this.body = body;
-    this.timeoutNanos = timeout.toNanos();
     // Leaves time for another endpoint if this one is silent.
-    this.attemptNanos = timeoutNanos / 5;
+    this.attemptNanos = scheduler.timeout.toNanos() / 5;
   }
 
   void attempt() {
-    if (!result.isDone()) {
+    if (finished) {
+      return;
+    }
+    try {
       latest = new Try();
-      latest.startTimer();
       body.accept(latest);
+    } catch (RuntimeException | Error error) {
+      abort(Failures.local(error));
     }
   }
 
   /** Ends the operation without a further attempt. */
-  void abort(String reason) {
-    Failure failure = Failures.permanent(Reason.REASON_UNAVAILABLE, reason);
+  void abort(Failure failure) {
     if (latest != null) {
       latest.fail(failure);
     }
     giveUp(failure, "");
   }
 
-  private long remainingNanos() {
-    return timeoutNanos + extraNanos - (System.nanoTime() - started);
+  /** Whether the current attempt has used up its own time, or that of the operation. */
+  boolean isOverdue(long now) {
+    return !latest.ended
+        && (now - latest.began >= attemptNanos + latest.allowedNanos || remainingNanos(now) <= 0);
+  }
+
+  void timeOut() {
+    // The node may be slow and not dead.
+    attemptNanos *= 2;
+    latest.fail(Failures.unavailable("no response in time"));
+  }
+
+  private long remainingNanos(long now) {
+    return scheduler.timeout.toNanos() + extraNanos - (now - started);
   }
 
   private void retryOrGiveUp(Endpoint endpoint, Failure failure, boolean sent) {
+    Endpoints endpoints = scheduler.endpoints;
     switch (failure.getReason()) {
       case REASON_NOT_LEADER,
           REASON_NO_LEADER,
@@ -104,12 +110,12 @@ final class Operation<T> {
     long jittered = pauseMillis / 2 + ThreadLocalRandom.current().nextLong(pauseMillis / 2 + 1);
     long pause = TimeUnit.MILLISECONDS.toNanos(Math.max(jittered, failure.getRetryAfterMillis()));
     pauseMillis = Math.min(2 * pauseMillis, PAUSE_MILLIS_MAX);
-    if (pause >= remainingNanos()) {
+    if (pause >= remainingNanos(System.nanoTime())) {
       long millis = TimeUnit.NANOSECONDS.toMillis(System.nanoTime() - started);
       giveUp(
           failure, "gave up after " + millis + " ms; last error from " + endpoint.address + ": ");
     } else {
-      loop.schedule(this::attempt, pause, TimeUnit.NANOSECONDS);
+      scheduler.schedule(this::attempt, pause);
     }
   }
 
@@ -121,38 +127,38 @@ final class Operation<T> {
   private boolean mayDifferElsewhere(Failure failure) {
     return (failure.getReason() == Reason.REASON_DAMAGED
             || failure.getReason() == Reason.REASON_UNAUTHENTICATED)
-        && ++refusals <= endpoints.size();
+        && ++refusals <= scheduler.endpoints.size();
   }
 
   private void giveUp(Failure failure, String context) {
-    String cause =
-        context + failure.getReason().name().replace("REASON_", "") + ": " + failure.getMessage();
-    result.completeExceptionally(
-        mayBeApplied
-            ? new UnknownOutcomeException(
-                description.get() + " has an unknown outcome: " + cause, failure)
-            : new CairnException(description.get() + " failed: " + cause, failure));
+    CairnException error = error(failure, context);
+    finish(() -> result.completeExceptionally(error));
+  }
+
+  CairnException error(Failure failure, String context) {
+    String reason =
+        Failures.isLocal(failure) ? "" : failure.getReason().name().replace("REASON_", "") + ": ";
+    String cause = context + reason + failure.getMessage();
+    return mayBeApplied
+        ? new UnknownOutcomeException(
+            description.get() + " has an unknown outcome: " + cause, failure)
+        : new CairnException(description.get() + " failed: " + cause, failure);
+  }
+
+  private void finish(Runnable completion) {
+    if (!finished) {
+      finished = true;
+      scheduler.finish(this, completion);
+    }
   }
 
   private final class Try implements Attempt<T> {
-    private final Endpoint endpoint = endpoints.current();
     private final long began = System.nanoTime();
+    private final Endpoint endpoint = scheduler.endpoints.current(began);
     private Runnable release = () -> {};
-    private Future<?> timer;
     private long allowedNanos;
     private boolean sent;
     private boolean ended;
-
-    void startTimer() {
-      long own = attemptNanos + allowedNanos - (System.nanoTime() - began);
-      timer = loop.schedule(this::timeOut, Math.min(own, remainingNanos()), TimeUnit.NANOSECONDS);
-    }
-
-    private void timeOut() {
-      // The node may be slow and not dead.
-      attemptNanos *= 2;
-      fail(Failures.unavailable("no response in time"));
-    }
 
     @Override
     public Endpoint endpoint() {
@@ -174,8 +180,6 @@ final class Operation<T> {
       if (!ended && extra.toNanos() > allowedNanos) {
         allowedNanos = extra.toNanos();
         extraNanos = Math.max(extraNanos, allowedNanos);
-        timer.cancel(false);
-        startTimer();
       }
     }
 
@@ -187,15 +191,15 @@ final class Operation<T> {
     @Override
     public void succeed(T value) {
       if (end()) {
-        result.complete(value);
+        finish(() -> result.complete(value));
       }
     }
 
     @Override
     public void fail(Failure failure) {
       if (end()) {
-        release.run();
         mayBeApplied |= sent && failure.getApplied() != Applied.APPLIED_NO;
+        release.run();
         retryOrGiveUp(endpoint, failure, sent);
       }
     }
@@ -211,7 +215,6 @@ final class Operation<T> {
     private boolean end() {
       boolean wasRunning = !ended;
       ended = true;
-      timer.cancel(false);
       return wasRunning;
     }
   }

@@ -6,9 +6,9 @@ import cairn.api.v1.PipelineRequest;
 import cairn.api.v1.PipelineRequest.Request;
 import cairn.api.v1.PipelineResponse;
 import cairn.api.v1.PipelineResponse.Response;
-import io.grpc.ClientCall;
-import io.grpc.Metadata;
-import io.grpc.Status;
+import cairn.shaded.io.grpc.ClientCall;
+import cairn.shaded.io.grpc.Metadata;
+import cairn.shaded.io.grpc.Status;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.Iterator;
@@ -58,7 +58,14 @@ final class Pipeline extends ClientCall.Listener<PipelineResponse> {
     Long id = nextId++;
     queued.put(id, new Pending(attempt, request.setRequestId(id).build(), then));
     // A sent request stays in `inFlight`, because the node still counts it.
-    attempt.onFailure(() -> queued.remove(id));
+    attempt.onFailure(() -> {
+      queued.remove(id);
+      scheduleFlush();
+    });
+    scheduleFlush();
+  }
+
+  private void scheduleFlush() {
     if (!flushScheduled) {
       // Behind the tasks that are already waiting, so that their requests join the batch.
       flushScheduled = true;
@@ -69,10 +76,10 @@ final class Pipeline extends ClientCall.Listener<PipelineResponse> {
     }
   }
 
-  /** Ends the stream once the requests that it already has are answered. */
+  /** Ends the stream once no attempt waits for it. */
   void retire() {
     retired = true;
-    flush();
+    scheduleFlush();
   }
 
   private void flush() {
@@ -83,9 +90,12 @@ final class Pipeline extends ClientCall.Listener<PipelineResponse> {
         && call.isReady()) {
       call.sendMessage(nextBatch());
     }
-    if (retired && !closed && queued.isEmpty() && inFlight.isEmpty()) {
+    if (retired
+        && !closed
+        && queued.isEmpty()
+        && inFlight.values().stream().allMatch(pending -> pending.attempt.hasEnded())) {
       closed = true;
-      call.cancel("the credentials have changed", null);
+      call.cancel("the connection was replaced", null);
     }
   }
 
@@ -129,21 +139,26 @@ final class Pipeline extends ClientCall.Listener<PipelineResponse> {
   @Override
   public void onMessage(PipelineResponse message) {
     for (Response response : message.getResponsesList()) {
-      Pending pending = inFlight.remove(response.getRequestId());
-      if (pending == null || pending.attempt.hasEnded()) {
-        continue;
+      Pending pending = inFlight.get(response.getRequestId());
+      if (pending != null && !pending.attempt.hasEnded()) {
+        answer(pending, response);
       }
-      if (response.hasFailure()) {
-        pending.attempt.fail(response.getFailure());
-      } else if (isInlineRead(pending.request)
-          ? response.hasShort()
-          : response.getKindCase().name().equals(pending.request.getKindCase().name())) {
-        pending.then.accept(response);
-      } else {
-        pending.attempt.fail(Failures.unavailable("the response does not match the request"));
-      }
+      // Only now, so that an exception above ends this attempt too when it closes the stream.
+      inFlight.remove(response.getRequestId());
     }
     flush();
+  }
+
+  private static void answer(Pending pending, Response response) {
+    if (response.hasFailure()) {
+      pending.attempt.fail(response.getFailure());
+    } else if (isInlineRead(pending.request)
+        ? response.hasShort()
+        : response.getKindCase().name().equals(pending.request.getKindCase().name())) {
+      pending.then.accept(response);
+    } else {
+      pending.attempt.fail(Failures.unavailable("the response does not match the request"));
+    }
   }
 
   @Override
@@ -153,7 +168,7 @@ final class Pipeline extends ClientCall.Listener<PipelineResponse> {
     Failure cause = Failures.of(status, trailers);
     Failure failure =
         switch (cause.getReason()) {
-          case REASON_UNAUTHENTICATED, REASON_DENIED ->
+          case REASON_UNAUTHENTICATED, REASON_DENIED, REASON_UNSPECIFIED ->
               Failures.permanent(cause.getReason(), cause.getMessage());
           default -> Failures.unavailable(cause.getMessage());
         };

@@ -2,9 +2,9 @@ package cairn.client;
 
 import cairn.api.v1.Failure;
 import cairn.api.v1.Reason;
-import io.grpc.ClientCall;
-import io.grpc.Metadata;
-import io.grpc.Status;
+import cairn.shaded.io.grpc.ClientCall;
+import cairn.shaded.io.grpc.Metadata;
+import cairn.shaded.io.grpc.Status;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.CompletionStage;

@@ -1,7 +1,7 @@
 package cairn.client;
 
 import cairn.api.v1.Failure;
-import io.grpc.MethodDescriptor;
+import cairn.shaded.io.grpc.MethodDescriptor;
 import java.util.Optional;
 
 /** The progress of one streaming read, from which it resumes after a broken connection. */

@@ -13,7 +13,7 @@ import cairn.api.v1.ReplayEnd;
 import cairn.api.v1.StreamsGrpc;
 import cairn.api.v1.SubscribeRequest;
 import cairn.api.v1.SubscribeResponse;
-import io.grpc.MethodDescriptor;
+import cairn.shaded.io.grpc.MethodDescriptor;
 import java.util.Optional;
 
 /** How each kind of stream resumes. */

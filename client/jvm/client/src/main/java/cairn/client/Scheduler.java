@@ -1,8 +1,13 @@
 package cairn.client;
 
 import cairn.api.v1.ClusterGrpc;
+import cairn.api.v1.Failure;
 import cairn.api.v1.StatusRequest;
 import cairn.api.v1.StatusResponse;
+import cairn.shaded.io.netty.channel.EventLoop;
+import cairn.shaded.io.netty.channel.MultiThreadIoEventLoopGroup;
+import cairn.shaded.io.netty.channel.nio.NioIoHandler;
+import cairn.shaded.io.netty.util.concurrent.DefaultThreadFactory;
 import java.time.Duration;
 import java.util.HashSet;
 import java.util.List;
@@ -10,76 +15,116 @@ import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.RejectedExecutionException;
-import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
 
 /** Owns the event loop: runs operations on it, and hands their results to the user's executor. */
 final class Scheduler {
-  private final ScheduledThreadPoolExecutor loop =
-      new ScheduledThreadPoolExecutor(1, Scheduler::newThread);
+  /** One sweep checks the timeouts of all attempts, which is cheaper than a timer for each. */
+  private static final long SWEEP_INTERVAL_MILLIS = 25;
+
+  private static final Failure CLOSED = Failures.local("the client is closed");
+
+  final Endpoints endpoints;
+  final Duration timeout;
+
+  private final EventLoop loop =
+      new MultiThreadIoEventLoopGroup(
+              1, new DefaultThreadFactory("cairn-client", true), NioIoHandler.newFactory())
+          .next();
   private final Set<Operation<?>> running = new HashSet<>();
-  private final Endpoints endpoints;
-  private final Duration timeout;
   private final Executor callbacks;
+  private boolean sweepScheduled;
   private boolean closed;
 
   Scheduler(ClientSettings settings, Executor callbacks) {
-    loop.setRemoveOnCancelPolicy(true);
-    // The thread ends when it is idle. A shutdown would reject gRPC's last callbacks.
-    loop.setKeepAliveTime(5, TimeUnit.SECONDS);
-    loop.allowCoreThreadTimeOut(true);
-    this.endpoints = new Endpoints(settings, loop);
+    this.endpoints = new Endpoints(settings, loop, this::execute);
     this.timeout = settings.timeout();
     this.callbacks = callbacks;
   }
 
-  private static Thread newThread(Runnable task) {
-    Thread thread = new Thread(task, "cairn-client");
-    thread.setDaemon(true);
-    return thread;
-  }
-
   /** Runs {@code body} once per attempt. Any thread may call this. */
   <T> CompletableFuture<T> run(Supplier<String> description, Consumer<Attempt<T>> body) {
-    Operation<T> operation =
-        new Operation<>(loop, endpoints, timeout, description, attempt -> pinned(attempt, body));
-    CompletableFuture<T> result = new CompletableFuture<>();
-    operation.result.whenComplete((value, error) -> {
-      running.remove(operation);
-      deliver(
-          error == null ? () -> result.complete(value) : () -> result.completeExceptionally(error));
-    });
-    loop.execute(() -> {
-      running.add(operation);
-      if (closed) {
-        operation.abort("the client is closed");
-      } else {
-        operation.attempt();
-      }
-    });
-    return result;
+    Operation<T> operation = new Operation<>(this, description, attempt -> pinned(attempt, body));
+    try {
+      loop.execute(() -> start(operation));
+    } catch (RejectedExecutionException _) {
+      operation.result.completeExceptionally(operation.error(CLOSED, ""));
+    }
+    return operation.result;
   }
 
-  void execute(Runnable task) {
-    loop.execute(task);
+  private void start(Operation<?> operation) {
+    if (closed) {
+      operation.abort(CLOSED);
+      return;
+    }
+    running.add(operation);
+    scheduleSweep();
+    operation.attempt();
   }
 
-  void close() {
-    loop.execute(() -> {
-      closed = true;
-      List.copyOf(running).forEach(operation -> operation.abort("the client is closed"));
-      endpoints.close();
-    });
-  }
-
-  private void deliver(Runnable completion) {
+  /** Forgets an operation that has ended, and has the user's executor complete its result. */
+  void finish(Operation<?> operation, Runnable completion) {
+    running.remove(operation);
     try {
       callbacks.execute(completion);
     } catch (RejectedExecutionException shutDown) {
       completion.run();
     }
+  }
+
+  /** Runs a task on the loop, unless the client is closed. Any thread may call this. */
+  void execute(Runnable task) {
+    try {
+      loop.execute(guarded(task));
+    } catch (RejectedExecutionException _) {
+      // Every operation has ended.
+    }
+  }
+
+  void schedule(Runnable task, long nanos) {
+    loop.schedule(guarded(task), nanos, TimeUnit.NANOSECONDS);
+  }
+
+  /** The operations that waited for a failed task would time out, and blame the node. */
+  private Runnable guarded(Runnable task) {
+    return () -> {
+      try {
+        task.run();
+      } catch (RuntimeException | Error error) {
+        abortAll(Failures.local(error));
+      }
+    };
+  }
+
+  private void scheduleSweep() {
+    if (!sweepScheduled && !running.isEmpty()) {
+      sweepScheduled = true;
+      schedule(this::sweep, TimeUnit.MILLISECONDS.toNanos(SWEEP_INTERVAL_MILLIS));
+    }
+  }
+
+  private void sweep() {
+    sweepScheduled = false;
+    long now = System.nanoTime();
+    running.stream().filter(each -> each.isOverdue(now)).toList().forEach(Operation::timeOut);
+    scheduleSweep();
+  }
+
+  void close() {
+    execute(() -> {
+      closed = true;
+      abortAll(CLOSED);
+      endpoints.close();
+      // The quiet period lets gRPC close its connections.
+      loop.parent().shutdownGracefully();
+    });
+  }
+
+  private void abortAll(Failure failure) {
+    List.copyOf(running).forEach(operation -> operation.abort(failure));
   }
 
   /** Learns the cluster id before the first request is sent. */

@@ -1,9 +1,9 @@
 package cairn.client;
 
-import io.grpc.ClientCall;
-import io.grpc.Metadata;
-import io.grpc.MethodDescriptor;
-import io.grpc.Status;
+import cairn.shaded.io.grpc.ClientCall;
+import cairn.shaded.io.grpc.Metadata;
+import cairn.shaded.io.grpc.MethodDescriptor;
+import cairn.shaded.io.grpc.Status;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.function.Consumer;
@@ -40,7 +40,12 @@ class ShortCall<R> extends ClientCall.Listener<R> {
     if (!status.isOk() || responses.isEmpty()) {
       attempt.fail(Failures.of(status, trailers));
     } else if (!attempt.hasEnded()) {
-      then.accept(responses);
+      try {
+        then.accept(responses);
+      } catch (RuntimeException error) {
+        // gRPC would only log it.
+        attempt.fail(Failures.local(error));
+      }
     }
   }
 }

@@ -1,7 +1,7 @@
 package cairn.client;
 
 import cairn.api.v1.SnapshotInfo;
-import com.google.protobuf.ByteString;
+import cairn.shaded.com.google.protobuf.ByteString;
 
 /** A loaded snapshot: its description and its bytes. */
 public record Snapshot(SnapshotInfo info, ByteString data) {}

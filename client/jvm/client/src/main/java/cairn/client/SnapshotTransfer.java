@@ -8,10 +8,10 @@ import cairn.api.v1.SnapshotHeader;
 import cairn.api.v1.SnapshotInfo;
 import cairn.api.v1.SnapshotsGrpc;
 import cairn.api.v1.StreamsGrpc;
-import com.google.protobuf.ByteString;
-import io.grpc.ClientCall;
-import io.grpc.Metadata;
-import io.grpc.Status;
+import cairn.shaded.com.google.protobuf.ByteString;
+import cairn.shaded.io.grpc.ClientCall;
+import cairn.shaded.io.grpc.Metadata;
+import cairn.shaded.io.grpc.Status;
 import java.time.Duration;
 import java.util.Optional;
 

@@ -32,7 +32,7 @@ public final class TlsSettings {
     return new TlsSettings(Objects.requireNonNull(caFile), certFile, keyFile, serverName);
   }
 
-  /** Presents a certificate, for mutual TLS. The key is unencrypted PKCS#8. */
+  /** Presents a certificate, for mutual TLS. The key is PKCS#8, PKCS#1 or SEC 1, unencrypted. */
   public TlsSettings withIdentity(Path certFile, Path keyFile) {
     return new TlsSettings(
         caFile, Objects.requireNonNull(certFile), Objects.requireNonNull(keyFile), serverName);

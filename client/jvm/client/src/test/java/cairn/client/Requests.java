@@ -4,7 +4,7 @@ import cairn.api.v1.AtomicWrite;
 import cairn.api.v1.Event;
 import cairn.api.v1.Payload;
 import cairn.api.v1.WriteRequest;
-import com.google.protobuf.ByteString;
+import cairn.shaded.com.google.protobuf.ByteString;
 
 final class Requests {
   private Requests() {}

@@ -13,14 +13,14 @@ import cairn.api.v1.StatusRequest;
 import cairn.api.v1.StatusResponse;
 import cairn.api.v1.StreamsGrpc;
 import cairn.api.v1.WriteRequest;
-import io.grpc.Metadata;
-import io.grpc.Server;
-import io.grpc.ServerCall;
-import io.grpc.ServerCallHandler;
-import io.grpc.ServerServiceDefinition;
-import io.grpc.Status;
-import io.grpc.netty.shaded.io.grpc.netty.NettyServerBuilder;
-import io.grpc.stub.StreamObserver;
+import cairn.shaded.io.grpc.Metadata;
+import cairn.shaded.io.grpc.Server;
+import cairn.shaded.io.grpc.ServerCall;
+import cairn.shaded.io.grpc.ServerCallHandler;
+import cairn.shaded.io.grpc.ServerServiceDefinition;
+import cairn.shaded.io.grpc.Status;
+import cairn.shaded.io.grpc.netty.NettyServerBuilder;
+import cairn.shaded.io.grpc.stub.StreamObserver;
 import java.io.IOException;
 import java.net.InetSocketAddress;
 import java.util.List;
@@ -42,11 +42,17 @@ final class ScriptedNode implements AutoCloseable {
   /** The response to every inline read. By default it declines. If null, the stream breaks. */
   volatile ShortAnswer inline = ShortAnswer.getDefaultInstance();
 
+  volatile boolean hasJoined = true;
+
   private final Server server;
 
   ScriptedNode() throws IOException {
+    this("127.0.0.1");
+  }
+
+  ScriptedNode(String address) throws IOException {
     server =
-        NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
+        NettyServerBuilder.forAddress(new InetSocketAddress(address, 0))
             .addService(new Cluster())
             .addService(new Streams())
             .addService(
@@ -58,7 +64,11 @@ final class ScriptedNode implements AutoCloseable {
   }
 
   String endpoint() {
-    return "127.0.0.1:" + server.getPort();
+    return "127.0.0.1:" + port();
+  }
+
+  int port() {
+    return server.getPort();
   }
 
   @Override
@@ -74,13 +84,13 @@ final class ScriptedNode implements AutoCloseable {
     return onWrite.apply(writes.size() - 1);
   }
 
-  private static final class Cluster extends ClusterGrpc.ClusterImplBase {
+  private final class Cluster extends ClusterGrpc.ClusterImplBase {
     @Override
     public void status(StatusRequest request, StreamObserver<StatusResponse> responses) {
       responses.onNext(
           StatusResponse.newBuilder()
               .setClusterId("scripted")
-              .addNodes(Node.getDefaultInstance())
+              .addAllNodes(hasJoined ? List.of(Node.getDefaultInstance()) : List.of())
               .build());
       responses.onCompleted();
     }

@@ -10,6 +10,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import cairn.api.v1.Reason;
 import cairn.testing.Eventually;
+import cairn.testing.Processes;
 import cairn.testing.TestCluster;
 import java.io.IOException;
 import java.nio.charset.StandardCharsets;
@@ -24,6 +25,8 @@ import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.CsvSource;
 
 /** A cluster that requires TLS, with principals that have a certificate or a token. */
 class SecurityTest {
@@ -130,6 +133,40 @@ class SecurityTest {
         CairnClient.create(
             plain.withTls(trusting.withServerName("cairn.test")).withToken("fixed"))) {
       assertEquals(1, await(client.write(Requests.write("cart|token", 1, 8))).getHighest());
+    }
+  }
+
+  @Test
+  void hostWithAnUnderscoreWorksWithAServerName() {
+    ClientSettings settings =
+        ClientSettings.of(List.of(cluster.endpoints().getFirst().replace("127.0.0.1", "cairn_1")))
+            .withTimeout(plain.timeout())
+            .withTls(trusting.withServerName("cairn.test"))
+            .withToken("fixed");
+    try (CairnClient client = CairnClient.create(settings)) {
+      assertEquals(0, await(client.highest("cart|underscore")).getHighest());
+    }
+  }
+
+  /** The forms that cert-manager writes by default: PKCS#1 for RSA, and SEC 1 for ECDSA. */
+  @ParameterizedTest
+  @CsvSource({
+    "RSA, genrsa -traditional -out old.key 2048",
+    "EC, ecparam -genkey -name prime256v1 -out old.key",
+    "EC, ecparam -genkey -name secp384r1 -noout -out old.key"
+  })
+  void keyMayHaveATraditionalForm(String label, String generate) throws IOException {
+    for (String command :
+        List.of(
+            generate,
+            "req -new -key old.key -subj /CN=orders -addext subjectAltName=DNS:orders -out old.csr",
+            "x509 -req -in old.csr -copy_extensions copy -CA ours/ca.crt -CAkey ours/ca.key -out"
+                + " old.crt")) {
+      Processes.run(new ProcessBuilder(("openssl " + command).split(" ")).directory(dir.toFile()));
+    }
+    assertTrue(Files.readString(dir.resolve("old.key")).contains("BEGIN " + label + " PRIVATE"));
+    try (CairnClient client = CairnClient.create(as("old"))) {
+      assertEquals(0, await(client.highest("order|traditional")).getHighest());
     }
   }
 

@@ -16,6 +16,7 @@ import org.apache.pekko.event.Logging;
 import org.apache.pekko.persistence.Persistence;
 import org.apache.pekko.persistence.query.Offset;
 import org.apache.pekko.persistence.query.PersistenceQuery;
+import org.apache.pekko.persistence.query.javadsl.CurrentEventsByPersistenceIdQuery;
 import org.apache.pekko.testkit.javadsl.TestKit;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
@@ -100,6 +101,20 @@ class SettingsTest {
         kit ->
             assertEquals(
                 List.of("a"), new JournalDriver(kit.system(), "own").store("a").recover()));
+  }
+
+  @Test
+  void readJournalKeepsTheIdentifierOfTheJdbcPlugin() {
+    with(
+        "jdbc-read-journal = ${cairn.query}",
+        kit -> {
+          new JournalDriver(kit.system(), "identifier").store("a");
+          var queries =
+              PersistenceQuery.get(kit.system())
+                  .getReadJournalFor(CurrentEventsByPersistenceIdQuery.class, "jdbc-read-journal");
+          assertEquals(
+              1, fixture.all(queries.currentEventsByPersistenceId("identifier", 0, 1)).size());
+        });
   }
 
   @Test

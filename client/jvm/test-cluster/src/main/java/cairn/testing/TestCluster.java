@@ -3,10 +3,10 @@ package cairn.testing;
 import cairn.api.v1.ClusterGrpc;
 import cairn.api.v1.StatusRequest;
 import cairn.api.v1.StatusResponse;
-import io.grpc.Grpc;
-import io.grpc.InsecureChannelCredentials;
-import io.grpc.ManagedChannel;
-import io.grpc.StatusRuntimeException;
+import cairn.shaded.io.grpc.Grpc;
+import cairn.shaded.io.grpc.InsecureChannelCredentials;
+import cairn.shaded.io.grpc.ManagedChannel;
+import cairn.shaded.io.grpc.StatusRuntimeException;
 import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.UncheckedIOException;
@@ -161,25 +161,36 @@ public final class TestCluster implements AutoCloseable {
   public void restartStoppedNodes() {
     for (int node = 1; node <= NODES; node++) {
       if (nodes[node - 1] == null || !nodes[node - 1].isAlive()) {
-        // The node stops when its standard input closes, so none outlives the tests.
-        ProcessBuilder builder =
-            command(
-                "node",
-                "--stop-with-parent",
-                "--config",
-                dir.resolve("node-" + node + ".toml").toString());
-        builder.environment().putAll(variables);
-        nodes[node - 1] =
-            Processes.start(
-                builder
-                    .redirectErrorStream(true)
-                    .redirectOutput(
-                        Redirect.appendTo(dir.resolve("node-" + node + ".log").toFile())));
+        startNode(node, variables);
       }
     }
     Eventually.holds(
         "all nodes are ready, with their logs in " + dir,
         () -> Stream.of(1, 2, 3).allMatch(this::isReady));
+  }
+
+  /** Restarts a node with a secret of its own, so that it serves clients but has no peers. */
+  public void cutOff(int node) {
+    kill(node);
+    startNode(
+        node, Map.of("CAIRN_CLUSTER__SECRET", "a secret that no other node of the cluster has"));
+    Eventually.holds("node " + node + " responds", () -> status(node).isPresent());
+  }
+
+  private void startNode(int node, Map<String, String> variables) {
+    // The node stops when its standard input closes, so none outlives the tests.
+    ProcessBuilder builder =
+        command(
+            "node",
+            "--stop-with-parent",
+            "--config",
+            dir.resolve("node-" + node + ".toml").toString());
+    builder.environment().putAll(variables);
+    nodes[node - 1] =
+        Processes.start(
+            builder
+                .redirectErrorStream(true)
+                .redirectOutput(Redirect.appendTo(dir.resolve("node-" + node + ".log").toFile())));
   }
 
   /** A node with other settings may demand credentials, so it only has to accept connections. */

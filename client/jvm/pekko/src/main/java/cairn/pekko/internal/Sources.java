@@ -11,7 +11,7 @@ import cairn.api.v1.SubscribedEvent;
 import cairn.client.CairnClient;
 import cairn.client.Cursor;
 import cairn.pekko.query.CairnOffset;
-import com.google.protobuf.ByteString;
+import cairn.shaded.com.google.protobuf.ByteString;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
@@ -33,7 +33,7 @@ public final class Sources {
   private static final int READS_IN_FLIGHT_MAX = 64;
 
   /** The size of an offset: a header, and a varint for each shard's position, here up to 2^35. */
-  private static final int OFFSET_HEADER_BYTES = 19;
+  private static final int OFFSET_HEADER_BYTES = 27;
 
   private static final int POSITION_BYTES = 5;
 

@@ -49,10 +49,6 @@ record Batch(
         head.persistenceId(), head.writerUuid(), head.sequenceNr(), writes, rejections);
   }
 
-  boolean endsWithRejection() {
-    return rejections.getLast().isPresent();
-  }
-
   private static Event toEvent(PersistentRepr repr, Payloads payloads) {
     Event.Builder builder =
         Event.newBuilder().setSequenceNumber(repr.sequenceNr()).setAdapterManifest(repr.manifest());

@@ -12,25 +12,35 @@ import cairn.pekko.internal.Revisions;
 import cairn.pekko.internal.Sequencer;
 import cairn.pekko.internal.Settings;
 import com.typesafe.config.Config;
+import java.util.HashMap;
+import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 import java.util.function.Consumer;
+import org.apache.pekko.actor.ActorRef;
 import org.apache.pekko.actor.ActorSystem;
+import org.apache.pekko.actor.Terminated;
+import org.apache.pekko.japi.pf.ReceiveBuilder;
 import org.apache.pekko.persistence.AtomicWrite;
 import org.apache.pekko.persistence.PersistentRepr;
 import org.apache.pekko.persistence.journal.japi.AsyncWriteJournal;
+import scala.PartialFunction;
 import scala.concurrent.Future;
+import scala.runtime.BoxedUnit;
 
 /** The journal plugin, {@code cairn.journal}. */
+@SuppressWarnings("unchecked") // Scala 3 gives an inherited method a raw type.
 public final class CairnJournal extends AsyncWriteJournal {
   private final CairnClient client;
   private final Payloads payloads;
-  private final Appender appender;
   private final boolean permanentDelete;
 
   /** An actor that restarts must see the write that it left in flight. */
   private final Sequencer sequencer = new Sequencer();
+
+  /** The current incarnation of each live actor. Pekko calls the plugin with it as the sender. */
+  private final Map<ActorRef, Writer> writers = new HashMap<>();
 
   /** Called by Pekko. */
   public CairnJournal(Config config, String path) {
@@ -39,27 +49,46 @@ public final class CairnJournal extends AsyncWriteJournal {
     permanentDelete = settings.read("permanent-delete", config::getBoolean);
     client = Clients.get(system, settings);
     payloads = new Payloads(system);
-    appender = new Appender(client);
+  }
+
+  @Override
+  public PartialFunction<Object, BoxedUnit> receivePluginInternal() {
+    return ReceiveBuilder.create()
+        .match(Terminated.class, terminated -> writers.remove(terminated.getActor()))
+        .build()
+        .onMessage();
   }
 
   @Override
   public Future<Iterable<Optional<Exception>>> doAsyncWriteMessages(
       Iterable<AtomicWrite> messages) {
     Batch batch = Batch.serialize(messages, payloads);
+    Writer writer = writerOfSender(batch.persistenceId());
     return Futures.toScala(
         sequencer
-            .run(batch.persistenceId(), () -> appender.append(batch))
+            .run(batch.persistenceId(), () -> writer.append(batch))
             .thenApply(_ -> batch.rejections()));
   }
 
   @Override
   public Future<Long> doAsyncReadHighestSequenceNr(String persistenceId, long fromSequenceNr) {
-    return Futures.toScala(
-        sequencer.run(
-            persistenceId,
-            () ->
-                highest(persistenceId)
-                    .thenApply(highest -> appender.recovered(persistenceId, highest))));
+    return Futures.toScala(sequencer.run(persistenceId, newWriter(persistenceId)::recover));
+  }
+
+  private Writer writerOfSender(String persistenceId) {
+    Writer known = writers.get(sender());
+    return known != null && known.persistenceId.equals(persistenceId)
+        ? known
+        : newWriter(persistenceId);
+  }
+
+  private Writer newWriter(String persistenceId) {
+    Writer writer = new Writer(client, persistenceId);
+    ActorRef actor = sender();
+    if (actor != context().system().deadLetters() && writers.put(actor, writer) == null) {
+      context().watch(actor);
+    }
+    return writer;
   }
 
   @Override
@@ -112,7 +141,7 @@ public final class CairnJournal extends AsyncWriteJournal {
     if (Revisions.isRevision(stored.getEvent())) {
       throw Revisions.collision(persistenceId);
     }
-    return payloads.toRepr(persistenceId, stored);
+    return payloads.toRepr(persistenceId, stored, null);
   }
 
   private CompletionStage<Long> highest(String persistenceId) {

@@ -1,12 +1,12 @@
 package cairn.pekko.query;
 
-import com.google.protobuf.ByteString;
+import cairn.shaded.com.google.protobuf.ByteString;
 import java.util.Base64;
 import org.apache.pekko.persistence.query.Offset;
 
 /**
  * The offset of a query by tag or by slices: a position in every shard of one cluster. It is opaque
- * and has no order. Use it only with the query that it came from.
+ * and has no order. It resumes the query that it came from, or one for a part of its slices.
  */
 public final class CairnOffset extends Offset {
   private final ByteString bytes;

@@ -1,7 +1,7 @@
 package cairn.pekko.query;
 
 import cairn.pekko.internal.Settings;
-import com.google.protobuf.ByteString;
+import cairn.shaded.com.google.protobuf.ByteString;
 import java.io.NotSerializableException;
 import org.apache.pekko.actor.ExtendedActorSystem;
 import org.apache.pekko.serialization.SerializerWithStringManifest;

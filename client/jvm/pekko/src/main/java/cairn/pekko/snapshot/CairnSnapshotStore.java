@@ -15,6 +15,7 @@ import com.typesafe.config.Config;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
+import java.util.function.Supplier;
 import org.apache.pekko.actor.ActorSystem;
 import org.apache.pekko.japi.pf.ReceiveBuilder;
 import org.apache.pekko.persistence.SaveSnapshotFailure;
@@ -27,6 +28,7 @@ import scala.concurrent.Future;
 import scala.runtime.BoxedUnit;
 
 /** The snapshot store plugin, {@code cairn.snapshot}. */
+@SuppressWarnings("unchecked") // Scala 3 gives an inherited method a raw type.
 public final class CairnSnapshotStore extends SnapshotStore {
   private final CairnClient client;
   private final Payloads payloads;
@@ -124,11 +126,13 @@ public final class CairnSnapshotStore extends SnapshotStore {
             .setManifest(info.getManifest())
             .setData(snapshot.data())
             .build();
+    Supplier<String> subject =
+        () -> Payloads.name("snapshot", info.getPersistenceId(), info.getSequenceNumber(), null);
     return new SelectedSnapshot(
         info.hasMetadata()
-            ? metadata.withMetadata(payloads.deserialize(info.getMetadata()))
+            ? metadata.withMetadata(payloads.deserialize(info.getMetadata(), subject))
             : metadata,
-        payloads.deserialize(payload));
+        payloads.deserialize(payload, subject));
   }
 
   private static SnapshotCriteria toCriteria(SnapshotSelectionCriteria criteria) {

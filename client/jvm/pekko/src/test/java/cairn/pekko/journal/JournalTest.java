@@ -84,6 +84,16 @@ class JournalTest {
   }
 
   @Test
+  void batchBehindAFailedOneIsNotStored() {
+    JournalDriver stale = recovered("behind");
+    recovered("behind").store("a");
+    stale.send("x");
+    stale.send("y");
+    assertEquals(List.of(FAILED, FAILED), stale.results(2));
+    assertEquals(List.of("a"), stored("behind"));
+  }
+
+  @Test
   void eachInvalidAtomicWriteIsRejectedAlone() {
     JournalDriver driver = recovered("invalid");
     String[] manyTags = IntStream.range(0, 65).mapToObj(Integer::toString).toArray(String[]::new);

@@ -23,6 +23,7 @@ import java.util.TreeMap;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Function;
+import java.util.function.LongConsumer;
 import java.util.function.Supplier;
 import java.util.stream.IntStream;
 import java.util.stream.LongStream;
@@ -83,22 +84,71 @@ class ProjectionTest {
 
   @Test
   void bySlices() {
-    check(
-        "sliced",
-        () ->
-            EventSourcedProvider.sliceRanges(fixture.system(), CairnReadJournal.IDENTIFIER, 4)
-                .stream()
-                .map(range ->
-                    spawn(
-                        "slices-" + range.first(),
-                        EventSourcedProvider.<String>eventsBySlices(
-                            fixture.system(),
-                            CairnReadJournal.IDENTIFIER,
-                            "sliced",
-                            range.first(),
-                            range.second()),
-                        envelope -> new Row(envelope.persistenceId(), envelope.sequenceNr())))
-                .toList());
+    check("sliced", () -> spawnBySlices("sliced", 4));
+  }
+
+  /** The manual's steps for more slice ranges. */
+  @Test
+  void doublingTheSliceRangesRepeatsAndSkipsNothing() throws SQLException {
+    List<String> ids = IntStream.range(0, 40).mapToObj(n -> "split|" + n * 7919).toList();
+    var actors = ids.stream().map(id -> fixture.kit().spawn(new Log(id))).toList();
+    Runnable write = () -> actors.forEach(actor -> await(Log.append(fixture.system(), actor, "a")));
+    LongConsumer awaitAll =
+        number ->
+            Eventually.holds(
+                "every event is seen",
+                () ->
+                    seen("split").values().stream().filter(all -> all.contains(number)).count()
+                        == ids.size());
+
+    var four = spawnBySlices("split", 4);
+    write.run();
+    awaitAll.accept(1);
+    stop(four);
+    write.run();
+    try (Connection connection = DriverManager.getConnection(URL);
+        PreparedStatement copy =
+            connection.prepareStatement(
+                """
+                INSERT INTO "pekko_projection_offset_store"
+                SELECT "projection_name", ?, "current_offset", "manifest", "mergeable", "last_updated"
+                FROM "pekko_projection_offset_store" WHERE "projection_key" = ?
+                """)) {
+      for (int min = 0; min < 1024; min += 128) {
+        int parent = min / 256 * 256;
+        copy.setString(1, "split-" + min + "-" + (min + 127));
+        copy.setString(2, "split-" + parent + "-" + (parent + 255));
+        copy.execute();
+      }
+    }
+    var eight = spawnBySlices("split", 8);
+    awaitAll.accept(2);
+    stop(eight);
+    Map<String, List<Long>> seen = seen("split");
+    ids.forEach(id -> assertEquals(List.of(1L, 2L), seen.get(id), id));
+  }
+
+  private List<ActorRef<ProjectionBehavior.Command>> spawnBySlices(String type, int ranges) {
+    return EventSourcedProvider.sliceRanges(fixture.system(), CairnReadJournal.IDENTIFIER, ranges)
+        .stream()
+        .map(range ->
+            spawn(
+                type + "-" + range.first() + "-" + range.second(),
+                EventSourcedProvider.<String>eventsBySlices(
+                    fixture.system(),
+                    CairnReadJournal.IDENTIFIER,
+                    type,
+                    range.first(),
+                    range.second()),
+                envelope -> new Row(envelope.persistenceId(), envelope.sequenceNr())))
+        .toList();
+  }
+
+  private static void stop(List<ActorRef<ProjectionBehavior.Command>> projections) {
+    for (var projection : projections) {
+      projection.tell(ProjectionBehavior.stopMessage());
+      fixture.kit().createTestProbe().expectTerminated(projection);
+    }
   }
 
   /** The manual's steps for a projection that continues after a migration. */
@@ -161,10 +211,7 @@ class ProjectionTest {
                 seen(type).values().stream().filter(numbers -> numbers.contains(last)).count()
                     == ACTORS);
       }
-      for (var projection : projections) {
-        projection.tell(ProjectionBehavior.stopMessage());
-        fixture.kit().createTestProbe().expectTerminated(projection);
-      }
+      stop(projections);
       fixture.cluster().restartStoppedNodes();
     }
     List<Long> expected = LongStream.rangeClosed(1, ROUNDS * EVENTS_PER_ROUND).boxed().toList();

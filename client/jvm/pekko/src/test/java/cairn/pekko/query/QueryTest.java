@@ -11,7 +11,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import cairn.pekko.query.javadsl.CairnReadJournal;
 import cairn.pekko.support.Fixture;
 import cairn.pekko.support.JournalDriver;
-import com.google.protobuf.ByteString;
+import cairn.shaded.com.google.protobuf.ByteString;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -25,6 +25,7 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.UUID;
 import java.util.stream.IntStream;
+import java.util.stream.Stream;
 import org.apache.pekko.persistence.journal.EventSeq;
 import org.apache.pekko.persistence.journal.ReadEventAdapter;
 import org.apache.pekko.persistence.query.EventEnvelope;
@@ -297,6 +298,43 @@ class QueryTest {
         IllegalArgumentException.class,
         fixture.failureOf(queries.eventsBySlices("t", 5, 1024, START)));
   }
+
+  @Test
+  void offsetOfAnotherFilterIsRefused() {
+    for (int n = 0; n < 24; n++) {
+      store("filter|" + n * 7919, tagged("a", "filter"));
+    }
+    Offset slices =
+        fixture.all(queries.currentEventsBySlices("filter", 0, 255, START)).getLast().offset();
+    Offset tag = fixture.all(queries.currentEventsByTag("filter", START)).getLast().offset();
+    for (Source<?, ?> query :
+        List.of(
+            queries.currentEventsBySlices("filter", 0, 1023, slices),
+            queries.currentEventsBySlices("filter", 256, 511, slices),
+            queries.currentEventsBySlices("other", 0, 255, slices),
+            queries.currentEventsByTag("filter", slices),
+            queries.currentEventsByTag("other", tag))) {
+      String message = fixture.failureOf(query).getMessage();
+      assertTrue(message.contains("INVALID") && message.contains("filter"), message);
+    }
+  }
+
+  // BEGIN Pekko only
+  @Test
+  void bothApisHaveTheInterfaceForTheLastNumberWherePekkoHasIt() {
+    Object scalaQueries =
+        PersistenceQuery.get(fixture.system()).readJournalFor(CairnReadJournal.IDENTIFIER);
+    boolean exists =
+        !fixture.system().settings().config().getString("pekko.version").matches("1\\.[01]\\..*");
+    for (Object api : List.of(queries, scalaQueries)) {
+      assertEquals(
+          exists,
+          Stream.of(api.getClass().getInterfaces())
+              .anyMatch(type -> type.getSimpleName().startsWith("CurrentLastSequenceNumber")));
+    }
+  }
+
+  // END Pekko only
 
   @Test
   void offsetHasAStableSerializedForm() {

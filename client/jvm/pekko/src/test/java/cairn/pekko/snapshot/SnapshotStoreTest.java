@@ -1,10 +1,15 @@
 package cairn.pekko.snapshot;
 
+import static cairn.testing.Eventually.await;
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import cairn.pekko.support.Fixture;
+import cairn.pekko.support.Log;
+import com.typesafe.config.Config;
 import com.typesafe.config.ConfigFactory;
 import java.util.Optional;
+import org.apache.pekko.actor.testkit.typed.javadsl.ActorTestKit;
 import org.apache.pekko.persistence.DeleteSnapshotsSuccess;
 import org.apache.pekko.persistence.Persistence;
 import org.apache.pekko.persistence.SaveSnapshotFailure;
@@ -58,6 +63,28 @@ class SnapshotStoreTest {
     save("kept", new Object());
     probe.expectMsgClass(SaveSnapshotFailure.class);
     assertEquals(Optional.of("good"), load("kept"));
+  }
+
+  @Test
+  void loadOfALargeSnapshotOutlastsTheDefaultRecoveryTimeout() {
+    String state = "x".repeat(16 << 20);
+    save("large", state);
+    probe.expectMsgClass(SaveSnapshotSuccess.class);
+    // The default of 30 s, scaled down.
+    ActorTestKit kit =
+        fixture.newKit("pekko.persistence.journal-plugin-fallback.recovery-event-timeout = 1ms");
+    try {
+      assertEquals(
+          state.length(), await(Log.append(kit.system(), kit.spawn(new Log("large")))).length());
+      Config cairn = kit.system().settings().config().getConfig("cairn");
+      assertTrue(
+          cairn
+                  .getDuration("journal.recovery-event-timeout")
+                  .compareTo(cairn.getDuration("snapshot.circuit-breaker.call-timeout"))
+              > 0);
+    } finally {
+      kit.shutdownTestKit();
+    }
   }
 
   @Test

@@ -30,11 +30,11 @@ import org.apache.pekko.persistence.typed.state.javadsl.DurableStateBehavior;
 import org.apache.pekko.stream.testkit.javadsl.TestSink;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 class DurableStateTest {
-  @RegisterExtension
-  static final Fixture fixture =
-      new Fixture("pekko.persistence.typed.recurse-when-unstashing-read-only-commands = true");
+  @RegisterExtension static final Fixture fixture = new Fixture("");
 
   private record Append(String text, ActorRef<String> replyTo) {}
 
@@ -109,9 +109,11 @@ class DurableStateTest {
     assertEquals("", askNewIncarnation("deleted", "delete"));
 
     assertEquals("b", askNewIncarnation("deleted", "b"));
-    assertInstanceOf(
-        org.apache.pekko.persistence.state.exception.DeleteRevisionException.class,
-        awaitFailure(store.deleteObject("deleted", 99)));
+    boolean isPekko10 =
+        fixture.system().settings().config().getString("pekko.version").startsWith("1.0.");
+    assertEquals(
+        isPekko10 ? "CairnException" : "DeleteRevisionException",
+        awaitFailure(store.deleteObject("deleted", 99)).getClass().getSimpleName());
   }
 
   @Test
@@ -122,10 +124,37 @@ class DurableStateTest {
       // The reply does not wait for the store.
       assertEquals("", ask(actor, "delete"));
     }
-    // Stashed commands, which need the setting above.
-    var probe = fixture.kit().createTestProbe(String.class);
-    List.of("a", "delete", "b").forEach(text -> actor.tell(new Append(text, probe.getRef())));
-    assertEquals(List.of("a", "", "b"), probe.receiveSeveralMessages(3));
+  }
+
+  @Test
+  void persistsThatWereStashedBehindDeletionsAreStored() {
+    List<String> commands = List.of("delete", "a", "delete", "delete", "b", "c", "delete", "d");
+    for (int incarnation = 0; incarnation < 3; incarnation++) {
+      // A new string, as `PersistenceId.of` makes for each incarnation.
+      ActorRef<Append> actor = fixture.kit().spawn(new Text(String.join("|", "stashed", "1")));
+      var probe = fixture.kit().createTestProbe(String.class);
+      commands.forEach(text -> actor.tell(new Append(text, probe.getRef())));
+      assertEquals(List.of("", "a", "", "", "b", "bc", "", "d"), probe.receiveSeveralMessages(8));
+      assertEquals(Optional.of("d"), await(store.getObject("stashed|1")).value());
+      assertEquals("de", ask(actor, "e"));
+      fixture.kit().stop(actor);
+    }
+    assertEquals(new GetObjectResult<>(Optional.of("de"), 27), await(store.getObject("stashed|1")));
+  }
+
+  @Test
+  void projectionBySlicesContinuesBehindADeletion() {
+    await(store.upsertObject("projected|BB", 1, "a", ""));
+    await(store.deleteObject("projected|BB", 2));
+    // The same slice, so that the change comes after the deletion.
+    await(store.upsertObject("projected|Aa", 1, "b", ""));
+    assertEquals(
+        List.of("b"),
+        fixture.all(
+            org.apache.pekko.projection.state.SourceProviderStandIn.valuesBySlices(
+                    store, "projected")
+                .filter("b"::equals)
+                .take(1)));
   }
 
   @Test
@@ -141,6 +170,18 @@ class DurableStateTest {
   }
 
   // END Pekko only
+
+  /** All calls come from one thread, as those of two actors can. */
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void persistOfAnotherCallerCannotReuseTheRevisionOfADeletion(boolean sharesTheString) {
+    String deleter = "raced|" + sharesTheString;
+    String stale = sharesTheString ? deleter : new String(deleter);
+    await(store.upsertObject(deleter, 1, "a", ""));
+    assertEquals(1, await(store.getObject(stale)).revision());
+    await(store.deleteObject(deleter, 2));
+    assertInstanceOf(CairnException.class, awaitFailure(store.upsertObject(stale, 2, "b", "")));
+  }
 
   @Test
   void behaviorThatMissedARevisionStops() {

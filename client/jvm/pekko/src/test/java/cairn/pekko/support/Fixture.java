@@ -56,7 +56,8 @@ public final class Fixture implements BeforeAllCallback, AfterAllCallback {
   /** Another actor system on the same cluster, which the caller shuts down. */
   public ActorTestKit newKit(String overrides) {
     return ActorTestKit.create(
-        "test", ConfigFactory.parseString(overrides).withFallback(config(cluster)));
+        "test",
+        ConfigFactory.load(ConfigFactory.parseString(overrides).withFallback(config(cluster))));
   }
 
   public TestCluster cluster() {

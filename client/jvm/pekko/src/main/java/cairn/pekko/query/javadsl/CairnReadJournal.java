@@ -49,12 +49,9 @@ import scala.jdk.javaapi.CollectionConverters;
  * id in order. Queries by tag and by slices accept only {@code NoOffset} and a {@link
  * cairn.pekko.query.CairnOffset}, and start after it.
  */
-public final class CairnReadJournal
+public class CairnReadJournal
     implements EventsByPersistenceIdQuery,
         CurrentEventsByPersistenceIdQuery,
-        // BEGIN Pekko only
-        org.apache.pekko.persistence.query.javadsl.CurrentLastSequenceNumberByPersistenceIdQuery,
-        // END Pekko only
         EventsByTagQuery,
         CurrentEventsByTagQuery,
         EventsBySliceQuery,
@@ -234,7 +231,7 @@ public final class CairnReadJournal
     if (Revisions.isRevision(stored.getEvent())) {
       return List.of();
     }
-    PersistentRepr repr = payloads.toRepr(persistenceId, stored);
+    PersistentRepr repr = payloads.toRepr(persistenceId, stored, after);
     List<Object> parts =
         CollectionConverters.asJava(
             adapters

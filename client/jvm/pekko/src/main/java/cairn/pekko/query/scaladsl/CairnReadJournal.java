@@ -28,12 +28,9 @@ import scala.jdk.javaapi.OptionConverters;
  * The read journal for Scala. It behaves as {@link cairn.pekko.query.javadsl.CairnReadJournal}
  * does.
  */
-public final class CairnReadJournal
+public class CairnReadJournal
     implements EventsByPersistenceIdQuery,
         CurrentEventsByPersistenceIdQuery,
-        // BEGIN Pekko only
-        org.apache.pekko.persistence.query.scaladsl.CurrentLastSequenceNumberByPersistenceIdQuery,
-        // END Pekko only
         EventsByTagQuery,
         CurrentEventsByTagQuery,
         EventsBySliceQuery,
@@ -68,16 +65,13 @@ public final class CairnReadJournal
     return delegate.eventsByPersistenceId(persistenceId, fromSequenceNr, toSequenceNr).asScala();
   }
 
-  // BEGIN Pekko only
-  @Override
+  /** The highest sequence number, even if its event is deleted. None if there is no journal. */
   public Future<Option<Object>> currentLastSequenceNumberByPersistenceId(String persistenceId) {
     return Futures.toScala(
         delegate
             .currentLastSequenceNumberByPersistenceId(persistenceId)
             .thenApply(number -> Option.apply(number.orElse(null))));
   }
-
-  // END Pekko only
 
   @Override
   public Source<EventEnvelope, NotUsed> currentEventsByTag(String tag, Offset offset) {

@@ -7,7 +7,6 @@ import cairn.api.v1.WriteRequest;
 import cairn.client.CairnClient;
 import cairn.client.CairnException;
 import cairn.client.UnknownOutcomeException;
-import cairn.pekko.internal.BoundedMaps;
 import cairn.pekko.internal.Clients;
 import cairn.pekko.internal.Payloads;
 import cairn.pekko.internal.Revisions;
@@ -15,6 +14,7 @@ import cairn.pekko.internal.Sequencer;
 import cairn.pekko.internal.Settings;
 import cairn.pekko.internal.Sources;
 import cairn.pekko.internal.Sources.Delivery;
+import cairn.shaded.com.google.common.collect.MapMaker;
 import com.typesafe.config.Config;
 import java.util.List;
 import java.util.Map;
@@ -22,8 +22,10 @@ import java.util.Optional;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
+import java.util.concurrent.atomic.AtomicBoolean;
 import org.apache.pekko.Done;
 import org.apache.pekko.NotUsed;
+import org.apache.pekko.actor.DynamicAccess;
 import org.apache.pekko.actor.ExtendedActorSystem;
 import org.apache.pekko.event.Logging;
 import org.apache.pekko.event.LoggingAdapter;
@@ -39,6 +41,9 @@ import org.apache.pekko.persistence.query.typed.javadsl.DurableStateStoreBySlice
 import org.apache.pekko.persistence.state.javadsl.DurableStateUpdateStore;
 import org.apache.pekko.persistence.state.javadsl.GetObjectResult;
 import org.apache.pekko.stream.javadsl.Source;
+import scala.Tuple2;
+import scala.jdk.javaapi.CollectionConverters;
+import scala.reflect.ClassTag;
 
 /**
  * The durable state store for Java.
@@ -55,20 +60,20 @@ public final class CairnDurableStateStore<A>
   /** The plugin's path in the configuration. */
   public static final String IDENTIFIER = "cairn.state";
 
+  private static final String PROJECTION_PROVIDERS = "org.apache.pekko.projection.state.";
+
   private final CairnClient client;
   private final Sources sources;
   private final Payloads payloads;
   private final Persistence persistence;
+  private final DynamicAccess classes;
   private final LoggingAdapter log;
 
   /** An actor does not wait for its deletion, so its next change or recovery could overtake it. */
   private final Sequencer sequencer = new Sequencer();
 
-  /**
-   * The revision of each deletion that failed. Its actor ignores that, and would build on another
-   * writer's revision.
-   */
-  private final Map<String, Long> failedDeletions = BoundedMaps.create();
+  /** The keys are compared by identity, and an entry ends with the actor that holds its key. */
+  private final Map<String, Incarnation> incarnations = new MapMaker().weakKeys().makeMap();
 
   /** Use {@code DurableStateStoreRegistry.getDurableStateStoreFor} instead. */
   public CairnDurableStateStore(ExtendedActorSystem system, Config config, String path) {
@@ -76,6 +81,7 @@ public final class CairnDurableStateStore<A>
     sources = new Sources(system, client);
     payloads = new Payloads(system);
     persistence = Persistence.get(system);
+    classes = system.dynamicAccess();
     log = Logging.getLogger(system, CairnDurableStateStore.class);
   }
 
@@ -86,17 +92,22 @@ public final class CairnDurableStateStore<A>
 
   @Override
   public CompletionStage<GetObjectResult<A>> getObject(String persistenceId) {
+    Incarnation actor = incarnationOf(persistenceId);
     return sequencer
         .run(
             persistenceId,
-            () -> {
-              failedDeletions.remove(persistenceId);
-              return latest(persistenceId);
-            })
+            () ->
+                latest(persistenceId)
+                    .thenApply(latest -> {
+                      actor.read(revisionOf(latest));
+                      return latest;
+                    }))
         .thenApply(latest ->
             new GetObjectResult<>(
-                latest.filter(event -> !Revisions.isDeletion(event)).map(this::value),
-                latest.map(Event::getSequenceNumber).orElse(0L)));
+                latest
+                    .filter(event -> !Revisions.isDeletion(event))
+                    .map(event -> value(persistenceId, event, null)),
+                revisionOf(latest)));
   }
 
   @Override
@@ -108,24 +119,41 @@ public final class CairnDurableStateStore<A>
     } catch (Exception unserializable) {
       return CompletableFuture.failedFuture(unserializable);
     }
+    if (tag != null && !tag.isEmpty()) {
+      event.addTags(tag);
+    }
+    Incarnation actor = incarnationOf(persistenceId);
+    Thread caller = Thread.currentThread();
     return sequencer.run(
         persistenceId,
-        () ->
-            store(
-                persistenceId,
-                revision,
-                tag == null || tag.isEmpty() ? event : event.addTags(tag)));
+        () -> {
+          long stored = actor.toUpsert(persistenceId, revision, caller);
+          return store(persistenceId, stored, event)
+              .thenApply(done -> {
+                actor.upserted(revision, stored);
+                return done;
+              });
+        });
   }
 
   @Override
   public CompletionStage<Done> deleteObject(String persistenceId, long revision) {
+    Incarnation actor = incarnationOf(persistenceId);
+    Thread caller = Thread.currentThread();
     return sequencer.run(
         persistenceId,
         () ->
             latest(persistenceId)
-                .thenCompose(latest -> store(persistenceId, revision, deletionOf(latest)))
+                .thenCompose(latest -> {
+                  long stored = actor.toDelete(persistenceId, revision);
+                  return store(persistenceId, stored, deletionOf(latest))
+                      .thenApply(done -> {
+                        actor.deleted(stored, caller);
+                        return done;
+                      });
+                })
                 .exceptionallyCompose(error -> {
-                  failedDeletions.put(persistenceId, revision);
+                  actor.deletionFailed(revision);
                   return CompletableFuture.failedFuture(deletionError(error));
                 }));
   }
@@ -164,7 +192,33 @@ public final class CairnDurableStateStore<A>
   @Override
   public Source<DurableStateChange<A>, NotUsed> changesBySlices(
       String entityType, int minSlice, int maxSlice, Offset offset) {
-    return changes(sources.bySlices(entityType, minSlice, maxSlice, offset, false));
+    return changes(
+        withoutDeletionsForProjection(
+            sources.bySlices(entityType, minSlice, maxSlice, offset, false)));
+  }
+
+  /**
+   * The source provider by slices of Pekko Projection throws on a {@code DeletedDurableState}, and
+   * would stay at that change for good. Every other caller gets deletions.
+   */
+  private Source<Delivery, NotUsed> withoutDeletionsForProjection(
+      Source<Delivery, NotUsed> deliveries) {
+    if (StackWalker.getInstance()
+        .walk(frames ->
+            frames.noneMatch(frame -> frame.getClassName().startsWith(PROJECTION_PROVIDERS)))) {
+      return deliveries;
+    }
+    AtomicBoolean hasWarned = new AtomicBoolean();
+    return deliveries.filter(delivery -> {
+      boolean isDeletion = Revisions.isDeletion(delivery.stored().getEvent());
+      if (isDeletion && !hasWarned.getAndSet(true)) {
+        log.warning(
+            "Pekko Projection cannot process deletions by slices, so that of [{}] and later ones"
+                + " are left out. Use changesByTag to get them",
+            delivery.persistenceId());
+      }
+      return !isDeletion;
+    });
   }
 
   @Override
@@ -181,6 +235,14 @@ public final class CairnDurableStateStore<A>
   @Override
   public Source<String, NotUsed> currentPersistenceIds(Optional<String> afterId, long limit) {
     return sources.currentIds(afterId, limit, true);
+  }
+
+  private Incarnation incarnationOf(String persistenceId) {
+    return incarnations.computeIfAbsent(persistenceId, _ -> new Incarnation());
+  }
+
+  private static long revisionOf(Optional<Event> latest) {
+    return latest.map(Event::getSequenceNumber).orElse(0L);
   }
 
   private CompletionStage<Optional<Event>> latest(String persistenceId) {
@@ -201,32 +263,26 @@ public final class CairnDurableStateStore<A>
     return event;
   }
 
-  private static Throwable deletionError(Throwable error) {
-    // BEGIN Pekko only
-    Optional<CairnException> conflict =
-        CairnException.in(error)
-            .filter(cause -> !(cause instanceof UnknownOutcomeException))
-            .filter(cause ->
-                cause.reason() == Reason.REASON_CONFLICT
-                    || cause.reason() == Reason.REASON_FORGOTTEN);
-    if (conflict.isPresent()) {
-      return new org.apache.pekko.persistence.state.exception.DeleteRevisionException(
-          conflict.get().getMessage());
-    }
-    // END Pekko only
-    return error;
+  /** Pekko has an exception for a deletion with the wrong revision since 1.1. */
+  private Throwable deletionError(Throwable error) {
+    return CairnException.in(error)
+        .filter(cause -> !(cause instanceof UnknownOutcomeException))
+        .filter(cause ->
+            cause.reason() == Reason.REASON_CONFLICT || cause.reason() == Reason.REASON_FORGOTTEN)
+        .map(conflict ->
+            classes
+                .<Throwable>createInstanceFor(
+                    "org.apache.pekko.persistence.state.exception.DeleteRevisionException",
+                    CollectionConverters.asScala(
+                            List.of(
+                                new Tuple2<Class<?>, Object>(String.class, conflict.getMessage())))
+                        .toList(),
+                    ClassTag.apply(Throwable.class))
+                .<Throwable>getOrElse(() -> conflict))
+        .orElse(error);
   }
 
   private CompletionStage<Done> store(String persistenceId, long revision, Event.Builder event) {
-    if (Long.valueOf(revision - 1).equals(failedDeletions.get(persistenceId))) {
-      return CompletableFuture.failedFuture(
-          new IllegalStateException(
-              "Revision "
-                  + revision
-                  + " of ["
-                  + persistenceId
-                  + "] follows a deletion that failed; read the state again"));
-    }
     WriteRequest request =
         WriteRequest.newBuilder()
             .setPersistenceId(persistenceId)
@@ -274,13 +330,16 @@ public final class CairnDurableStateStore<A>
         : new UpdatedDurableState<>(
             delivery.persistenceId(),
             event.getSequenceNumber(),
-            value(event),
+            value(delivery.persistenceId(), event, delivery.after()),
             delivery.after(),
             timestamp);
   }
 
   @SuppressWarnings("unchecked") // The caller names the type of the states, as with every store.
-  private A value(Event event) {
-    return (A) payloads.deserialize(event.getPayload());
+  private A value(String persistenceId, Event event, Offset offset) {
+    return (A)
+        payloads.deserialize(
+            event.getPayload(),
+            () -> Payloads.name("revision", persistenceId, event.getSequenceNumber(), offset));
   }
 }
