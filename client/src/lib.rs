@@ -59,9 +59,9 @@ pub use bytes::Bytes;
 pub use cairn::{Builder, Cairn};
 pub use cairn_api::{Freshness, HighestReply, Listing, SnapshotInfo, v1};
 pub use cairn_machine::{
-    Beginning, Criteria, DeleteReply, Event, Invalid, NodeId, OffsetFilter, Origin, Payload, PersistenceId, Position, Refusal,
-    SaveNumber, SaveReply, SequenceNumber, ShardId, Slice, StoredEvent, Timestamp, TooMany, WriteOutcome, WriteReply,
-    WriterEpoch, WriterId,
+    Beginning, Criteria, DeleteMarks, DeleteReply, Event, Invalid, NodeId, OffsetFilter, Origin, Payload, PersistenceId,
+    Position, Refusal, SaveNumber, SaveReply, SequenceNumber, ShardId, Slice, StoredEvent, Timestamp, TooMany, WriteOutcome,
+    WriteReply, WriterEpoch, WriterId,
 };
 pub use cluster::Cluster;
 pub use error::Error;

@@ -12,8 +12,8 @@ use cairn_api::wire::event::{
 use cairn_api::wire::field_numbers::{AFTER, ATOMIC_WRITES, EPOCH, PERSISTENCE_ID, WRITER_ID};
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX};
 use cairn_machine::{
-    BufferedSink, Event, Invalid, Origin, Payload, PersistenceId, Position, Refusal, SequenceNumber, Sink, Timestamp,
-    WriteOutcome, WriterEpoch, WriterId, Written, check_event, check_size,
+    BufferedSink, DeleteMarks, Event, Invalid, Origin, Payload, PersistenceId, Position, Refusal, SequenceNumber, Sink,
+    Timestamp, WriteOutcome, WriterEpoch, WriterId, Written, check_event, check_size,
 };
 use prost::{Message, encoding};
 
@@ -115,8 +115,10 @@ pub struct Write {
 pub struct ImportedWrite {
     /// The events, with the importer as their writer.
     pub write: Write,
-    /// The original time and writer of each event, in order. If it is empty, this is an ordinary write.
+    /// The original time and writer of each event, in order. If it is empty, they get those of the import.
     pub origins: Vec<Origin>,
+    /// The events that are deleted in the same step, so that no reader sees them. The default deletes none.
+    pub marks: DeleteMarks,
 }
 
 /// The error of [`Cairn::write_owned`](crate::Cairn::write_owned), which returns the write to the caller.

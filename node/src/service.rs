@@ -78,7 +78,7 @@ where
     let caller = caller(core, &request);
     let outcome = async {
         let command = wrap(Parsed::try_from(request.into_inner())?);
-        caller.authorize(Access::of_command(&command), command.persistence_id())?;
+        caller.authorize_command(&command)?;
         core.execute(command, routing?, deadline).await
     };
     respond(core, method, outcome.await)

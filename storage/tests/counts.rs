@@ -61,6 +61,7 @@ impl Load {
             epoch: None,
             after: None,
             atomic_writes: [AtomicWrite::new(&[event]).expect("is within the limits")].into(),
+            marks: None,
         })
     }
 

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX};
 use cairn_machine::{
-    AtomicWrite, AtomicWrites, Bodies, Claim, DeleteTo, Invalid, Origin, SequenceNumber, Timestamp, Write, check_size,
+    AtomicWrite, AtomicWrites, Bodies, Claim, DeleteMarks, DeleteTo, Invalid, Origin, SequenceNumber, Timestamp, Write,
+    check_size,
 };
 
 use crate::event::{persistence_id, writer_id};
@@ -83,13 +84,17 @@ impl WriteDecoder {
         self.decode_with(wire, None)
     }
 
-    /// Like [`Self::decode`], for a write with origins.
+    /// Like [`Self::decode`], for a write with origins or delete marks.
     ///
     /// # Errors
     /// [`Invalid`] describes the violation.
     pub fn decode_import(&mut self, wire: v1::ImportRequest) -> Result<Write, Invalid> {
         let origins = wire.origins.into_iter().map(Origin::try_from).collect::<Result<Vec<_>, _>>()?;
-        self.decode_with(wire.write.unwrap_or_default(), Some(&origins))
+        let deleted_to = sequence_number("deleted_to", wire.deleted_to)?;
+        let marks = DeleteMarks { deleted_to, removed_to: sequence_number("removed_to", wire.removed_to)? };
+        let marks = (marks != DeleteMarks::default()).then(|| Box::new(marks));
+        let origins = (marks.is_none() || !origins.is_empty()).then_some(&origins[..]);
+        Ok(Write { marks, ..self.decode_with(wire.write.unwrap_or_default(), origins)? })
     }
 
     fn decode_with(&mut self, wire: PipelinedWrite, mut origins: Option<&[Origin]>) -> Result<Write, Invalid> {
@@ -124,7 +129,7 @@ impl WriteDecoder {
         if origins.is_some_and(|rest| !rest.is_empty()) {
             return Err(Invalid::ORIGIN_COUNT);
         }
-        Ok(Write { persistence_id, writer, epoch, after, atomic_writes })
+        Ok(Write { persistence_id, writer, epoch, after, atomic_writes, marks: None })
     }
 }
 

@@ -11,7 +11,7 @@ use cairn_api::v1::pipeline_request::{Request, request};
 use cairn_api::v1::pipeline_response::response;
 use cairn_api::v1::{ImportRequest, PipelineRequest, PipelinedWrite};
 use cairn_machine::limits::{PIPELINE_MESSAGE_REQUESTS_MAX, WRITE_BYTES_MAX};
-use cairn_machine::{Origin, Refusal, Slice, WriteReply, check_size};
+use cairn_machine::{DeleteMarks, Origin, Refusal, Slice, WriteReply, check_size};
 use prost::Message;
 
 use super::Cairn;
@@ -21,6 +21,9 @@ use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
 use crate::transport::pipeline::Body;
 use crate::write::{ImportedWrite, Write, premature_conflict, reply_to_write};
+
+/// A write, with what an import adds to it.
+type Part<'a> = (&'a Write, &'a [Origin], DeleteMarks);
 
 impl Cairn {
     /// Sends writes for journals of one shard in one message, and returns a reply for each. If any of them gets no reply, all
@@ -43,22 +46,24 @@ impl Cairn {
     /// [`Error::Invalid`], if the journals belong to different shards, an atomic write exceeds a limit, or the batch has more
     /// than 1,024 writes or more bytes than one write may have.
     pub async fn write_batch(&self, writes: &[Write]) -> Result<Vec<WriteReply>, Error> {
-        self.send_batch(&Vec::from_iter(writes.iter().map(|write| (write, &[][..])))).await
+        self.send_batch(&Vec::from_iter(writes.iter().map(|write| (write, &[][..], DeleteMarks::default())))).await
     }
 
-    /// Like [`Cairn::write_batch`], but gives each event its original time and writer. An origin counts toward the size of its
-    /// write. This needs the `import` grant. After the first such write, no node before version 0.3 can be a member.
+    /// Like [`Cairn::write_batch`], but can give each event its original time and writer, and store events as deleted. An origin
+    /// counts toward the size of its write. Origins need the `import` grant, and marks the `delete` grant. After the first write with
+    /// either, no node before version 0.3 can be a member.
     ///
     /// # Errors
     ///
     /// Also [`Error::Invalid`] for a time in the future, and [`Error::Unsafe`] while a member is too old.
     pub async fn import_batch(&self, writes: &[ImportedWrite]) -> Result<Vec<WriteReply>, Error> {
-        self.send_batch(&Vec::from_iter(writes.iter().map(|imported| (&imported.write, &imported.origins[..])))).await
+        self.send_batch(&Vec::from_iter(writes.iter().map(|imported| (&imported.write, &imported.origins[..], imported.marks))))
+            .await
     }
 
-    async fn send_batch(&self, batch: &[(&Write, &[Origin])]) -> Result<Vec<WriteReply>, Error> {
-        let writes = batch.iter().map(|(write, _)| *write);
-        let Some((first, _)) = batch.first() else { return Ok(Vec::new()) };
+    async fn send_batch(&self, batch: &[Part<'_>]) -> Result<Vec<WriteReply>, Error> {
+        let writes = batch.iter().map(|(write, ..)| *write);
+        let Some((first, ..)) = batch.first() else { return Ok(Vec::new()) };
         check_size("writes of a batch", writes.len(), PIPELINE_MESSAGE_REQUESTS_MAX)?;
         let (router, deadline) = (self.client.router(), self.client.deadline());
         let shards = self.shards().await?;
@@ -118,17 +123,18 @@ fn rejected_check(write: &Write, kind: &response::Kind) -> Option<WriteReply> {
 /// write may have been applied.
 async fn send(
     node: &Node,
-    batch: &[(&Write, &[Origin])],
+    batch: &[Part<'_>],
     bodies: &[Body],
     is_partly_applied: &AtomicBool,
 ) -> Result<Vec<response::Kind>, Failed> {
     let request = |(request_id, body): (u64, &Body)| {
         let write = PipelinedWrite::decode(Bytes::from_owner(body.clone())).expect("the bytes encode a validated write");
-        let kind = match batch[request_id as usize].1 {
-            [] => request::Kind::Write(write),
-            origins => {
+        let kind = match batch[request_id as usize] {
+            (_, [], marks) if marks == DeleteMarks::default() => request::Kind::Write(write),
+            (_, origins, marks) => {
                 let origins = origins.iter().map(Into::into).collect();
-                request::Kind::Import(Box::new(ImportRequest { write: Some(write), origins }))
+                let (deleted_to, removed_to) = (marks.deleted_to.to_wire(), marks.removed_to.to_wire());
+                request::Kind::Import(Box::new(ImportRequest { write: Some(write), origins, deleted_to, removed_to }))
             }
         };
         Request { request_id, kind: Some(kind) }

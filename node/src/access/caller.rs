@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use cairn_api::v1::{Applied, Failure, Reason, Retry};
-use cairn_machine::PersistenceId;
+use cairn_machine::{Command, PersistenceId};
 use cairn_storage::StoreError;
 use cairn_storage::store::PositionsPage;
 use http::Uri;
@@ -76,6 +76,15 @@ impl Caller {
         let Some(call) = &self.0 else { return Ok(()) };
         call.check(&*call.principal()?, access, id.as_str())?;
         call.hold(access, Prefixes::new([id.as_str()]));
+        Ok(())
+    }
+
+    /// Authorizes a command.
+    pub(crate) fn authorize_command(&self, command: &Command) -> Result<(), Failure> {
+        let Some(call) = &self.0 else { return Ok(()) };
+        let principal = call.principal()?;
+        Access::check_command(command, |access| call.check(&principal, access, command.persistence_id().as_str()))?;
+        call.hold(Access::of_command(command), Prefixes::new([command.persistence_id().as_str()]));
         Ok(())
     }
 

@@ -40,13 +40,21 @@ pub(crate) enum Access {
 }
 
 impl Access {
-    pub(crate) fn of_command(command: &Command) -> Self {
+    pub(super) fn of_command(command: &Command) -> Self {
         match command {
             Command::Write(write) if write.has_origins() => Self::Import,
             Command::Write(_) | Command::Claim(_) => Self::Write,
             Command::SnapshotChunk(_) | Command::AbortUpload(_) | Command::SaveSnapshot(_) => Self::Write,
             Command::DeleteTo(_) | Command::DeleteSnapshot(_) | Command::DeleteSnapshots(_) => Self::Delete,
         }
+    }
+
+    /// Passes each grant that a command needs to `check`.
+    pub(crate) fn check_command<E>(command: &Command, check: impl Fn(Self) -> Result<(), E>) -> Result<(), E> {
+        if matches!(command, Command::Write(write) if write.marks.is_some()) {
+            check(Self::Delete)?;
+        }
+        check(Self::of_command(command))
     }
 
     /// A recovery with a writer claims the journal, which fences its current writer.

@@ -237,7 +237,7 @@ impl Inbound {
             }
             None => return Err(Failure::new(Reason::Invalid, "kind: missing or unknown to this node")),
         };
-        grants.check(Access::of_command(&command), command.persistence_id())?;
+        Access::check_command(&command, |access| grants.check(access, command.persistence_id()))?;
         let shard = self.core.shard_of(command.persistence_id());
         // A client that routes by itself often has only one shard here. Growing its list would copy the commands.
         let capacity = if sorted.commands.is_empty() { sorted.requests } else { 0 };

@@ -171,3 +171,21 @@ impl Call {
         messages
     }
 }
+
+#[tokio::test]
+async fn import_with_delete_marks_also_needs_the_delete_grant() {
+    let principals = [("importer", "import = ['']"), ("deleter", "delete = ['']"), ("both", "import = ['']\ndelete = ['']")];
+    let secured = Secured::start(1, 1, &policy(&principals)).await;
+    for (token, is_allowed) in [("importer", false), ("deleter", false), ("both", true)] {
+        let import = crate::import::deleted_request("a", 1, 0);
+        let direct = secured.unary::<v1::WriteResponse>(token, "Journal/Import", &import).await;
+        assert_eq!(direct.is_ok(), is_allowed, "{token}: {direct:?}");
+
+        let kind = Some(v1::pipeline_request::request::Kind::Import(Box::new(import)));
+        let message = v1::PipelineRequest { requests: vec![v1::pipeline_request::Request { request_id: 1, kind }] };
+        let response =
+            secured.unary::<v1::PipelineResponse>(token, "Journal/Pipeline", &message).await.unwrap().responses.remove(0);
+        let is_refused = matches!(response.kind, Some(v1::pipeline_response::response::Kind::Failure(_)));
+        assert_eq!(is_refused, !is_allowed, "{token}: {response:?}");
+    }
+}

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_client::Cairn;
-use cairn_machine::{Command, Decision, Timestamp};
+use cairn_machine::{Command, Decision, Position, ShardId, Timestamp};
 use cairn_node::internals::{ApplyView, CairnStateMachine, StateMachine};
 use cairn_storage::StoreError;
 use cairn_testkit::{
@@ -29,7 +29,12 @@ impl StateMachine for Version1 {
 
 pub fn import_request(id: &str, number: i64, time: i64) -> v1::ImportRequest {
     let origin = v1::Origin { timestamp_micros: Some(time), writer_id: Some(format!("old-{time}")) };
-    v1::ImportRequest { write: Some(write_request(id, number, b"x").into()), origins: vec![origin] }
+    v1::ImportRequest { write: Some(write_request(id, number, b"x").into()), origins: vec![origin], ..Default::default() }
+}
+
+/// Stores one event without an origin, and deletes it.
+pub fn deleted_request(id: &str, number: i64, removed_to: i64) -> v1::ImportRequest {
+    v1::ImportRequest { origins: Vec::new(), deleted_to: number, removed_to, ..import_request(id, number, 0) }
 }
 
 async fn import(cluster: &Cluster, node: u64, request: v1::ImportRequest) -> Result<v1::WriteResponse, Status> {
@@ -80,13 +85,46 @@ async fn origins_are_stored_as_data_and_reads_by_time_are_exact() {
 }
 
 #[tokio::test]
-async fn future_time_and_missing_origin_are_refused() {
+async fn future_time_missing_origin_and_swapped_marks_are_refused() {
     let cluster = Cluster::bootstrap_stable(1, 1).await;
     let too_few = v1::ImportRequest { origins: Vec::new(), ..import_request("a", 1, 1) };
-    for request in [import_request("a", 1, i64::MAX / 2), import_request("a", 1, -1), too_few] {
+    for request in [
+        import_request("a", 1, i64::MAX / 2),
+        import_request("a", 1, -1),
+        too_few,
+        deleted_request("a", 1, 2),
+        deleted_request("a", 1, -1),
+    ] {
         assert_eq!(reason(import(&cluster, 1, request).await), Reason::Invalid);
     }
     assert_eq!(cluster.status(1).await.shard_states[0].state_machine_version, 1);
+}
+
+#[tokio::test]
+async fn live_readers_never_get_an_event_that_is_imported_as_deleted() {
+    let mut cluster = Cluster::bootstrap_stable(1, 1).await;
+    let cairn = client_of(cluster.node(1)).await;
+    let mut subscribed = cairn.subscribe().start();
+    let mut of_shard = cairn.follow_shard(ShardId(0), Position(0)).start();
+    let mut of_journal = cairn.journal("a").unwrap().follow(1);
+    // The readers are at the tail once they have the first event.
+    for number in (1..=40).step_by(3) {
+        import(&cluster, 1, import_request("a", number, 5)).await.unwrap();
+        let got = [
+            subscribed.next().await.unwrap().unwrap().stored,
+            of_shard.next().await.unwrap().unwrap().stored,
+            of_journal.next().await.unwrap().unwrap(),
+        ];
+        assert_eq!(got.map(|stored| stored.event.sequence_number.to_wire()), [number; 3]);
+        for request in [deleted_request("a", number + 1, number + 1), deleted_request("a", number + 2, 0)] {
+            let stored = import(&cluster, 1, request.clone()).await.unwrap();
+            assert_eq!(import(&cluster, 1, request).await.unwrap(), stored, "a retry is recognized");
+        }
+    }
+    cluster.kill(1);
+    cluster.start_all().await;
+    let head = client_of(cluster.node(1)).await.journal("a").unwrap().highest().await.unwrap();
+    assert_eq!([head.highest.0, head.deleted_to.0, head.removed_to.0], [42, 42, 41]);
 }
 
 #[tokio::test]
@@ -112,6 +150,7 @@ async fn import_waits_until_every_member_has_reported_its_version() {
     for node in 1..=3 {
         let message = refusal(async || import(&cluster, node, import_request("a", 1, 5)).await).await;
         assert!(message.contains("node 3 has version 1"), "{message}");
+        refusal(async || import(&cluster, node, deleted_request("a", 1, 0)).await).await;
     }
     cluster.write("plain", 1, b"x").await;
 

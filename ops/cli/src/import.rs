@@ -5,6 +5,7 @@
 //! Invariants
 //! - An event that the cluster has is compared and never sent, so an interrupted import can be repeated from the start.
 //! - A journal with another history gets no events and no deletions. The other journals continue.
+//! - An event that the input deletes is deleted by the command that stores it, so no reader sees it.
 //! - Nothing is stored in a journal after a rejected write.
 //! - Memory holds a few windows, and at most a small entry per journal.
 
@@ -13,6 +14,7 @@ pub mod snapshots;
 mod store;
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 
 use cairn_client::internals::check_atomic_write;
 use cairn_client::{Cairn, Write};
@@ -150,6 +152,8 @@ pub struct ImportSettings {
     pub appends: bool,
     /// Whether to store the origins. It holds for all writes, so that a cluster that refuses origins stores none of them.
     pub stores_origins: bool,
+    /// By [key](key_of), the journals in which an [`InputDeletion`] covers earlier writes of the input, and up to where.
+    pub deleted_later: BTreeMap<u128, SequenceNumber>,
     /// Maximum number of requests in flight, in the batches of all shards together.
     pub requests_in_flight_max: usize,
     /// Maximum number of atomic writes per request.
@@ -166,6 +170,7 @@ impl ImportSettings {
             writer,
             appends: false,
             stores_origins: false,
+            deleted_later: BTreeMap::new(),
             requests_in_flight_max: 1024,
             writes_per_request_max: 64,
             window_inputs_max: 4096,

@@ -65,6 +65,8 @@ struct Survey {
     /// An upper bound, because numbers may have gaps.
     missing_events: u64,
     journals: u64,
+    /// Journals whose marks in the source are ahead of the cluster's. Copying their events may already raise them.
+    journals_lacking_marks: u64,
     states: u64,
     snapshots: u64,
     snapshots_left_out: u64,
@@ -105,7 +107,7 @@ pub async fn migrate(source: &Source, cairn: &Cairn, deletes_missing: bool) -> a
         snapshots_stored,
         snapshots_deleted: deleted.snapshots.get(),
         old_snapshots_left_out: run.survey.snapshots_left_out,
-        journals_with_new_deletions: deleted.journals.get(),
+        journals_with_new_deletions: run.survey.journals_lacking_marks + deleted.journals.get(),
         journals_compared: verified.journals,
         events_compared: verified.events,
         different_journals: verified.different_journals,
@@ -132,7 +134,8 @@ async fn survey(source: &Source, cairn: &Cairn, journals: &mut Journals, deletes
     while let Some(pairs) = groups.try_next().await.map_err(|error| error.1)? {
         let (mut ids, mut numbers, mut keys) = (Vec::new(), Vec::new(), Vec::from_iter(survey.first_key));
         for pair in &pairs {
-            let (summary, highest) = (&pair.source, pair.head().highest);
+            let (summary, head) = (&pair.source, pair.head());
+            let highest = head.highest;
             if let Some(listing) = pair.target.as_ref().filter(|_| !summary.exists && !deletes_missing)
                 && (listing.snapshots > 0 || !missing_deletion(cairn, pair).await?.is_empty())
             {
@@ -152,6 +155,8 @@ async fn survey(source: &Source, cairn: &Cairn, journals: &mut Journals, deletes
                     numbers.push(highest.to_wire());
                 }
             }
+            let lacks_marks = head.deleted_to < summary.deleted_to || head.removed_to < summary.removed_to;
+            survey.journals_lacking_marks += u64::from(lacks_marks && summary.later_rows == 0);
             survey.is_unordered |= summary.is_unordered;
             survey.journals += 1;
             survey.states += u64::from(summary.is_state);
@@ -169,6 +174,7 @@ async fn survey(source: &Source, cairn: &Cairn, journals: &mut Journals, deletes
 
 #[derive(Default)]
 struct Deleted {
+    /// Those without marks in the source: durable states, and journals whose rows are all gone.
     journals: Cell<u64>,
     snapshots: Cell<u64>,
 }
@@ -215,7 +221,7 @@ impl Run<'_> {
         states.map_ok(compare).try_buffered(READS_MAX).try_filter_map(|changed| std::future::ready(Ok(changed)))
     }
 
-    /// Deletes the events and snapshots that the source has deleted.
+    /// Deletes the snapshots and the events of earlier runs that the source has deleted, and sets the remaining marks.
     async fn delete(&self, journals: &mut Journals, bar: &ProgressBar) -> anyhow::Result<Deleted> {
         let totals = Deleted::default();
         let deleted = &totals;
@@ -236,7 +242,7 @@ impl Run<'_> {
                 _ => {}
             }
             let inputs = missing_deletion(self.cairn, &pair).await?;
-            deleted.journals.update(|count| count + u64::from(!inputs.is_empty()));
+            deleted.journals.update(|count| count + u64::from(!inputs.is_empty() && pair.source.deleted_to.0 == 0));
             anyhow::Ok(stream::iter(inputs.into_iter().map(Ok)))
         };
         let inputs = journals.pairs(self.cairn).await?.map_ok(prepare).try_buffered(READS_MAX).try_flatten();

@@ -517,6 +517,7 @@ pub fn batch(name: &str, number: u64, bytes: Bytes) -> Batch {
         epoch: None,
         after: None,
         atomic_writes: [AtomicWrite::new(&[event]).unwrap()].into(),
+        marks: None,
     });
     Batch { moment: Timestamp(1), commands: vec![command] }
 }

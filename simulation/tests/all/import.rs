@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_client::{Error, ImportedWrite, PersistenceId, Write};
+use cairn_client::{DeleteMarks, Error, ImportedWrite, PersistenceId, Write};
 use cairn_machine::{Event, NodeId, Origin, SequenceNumber, Timestamp, WriteOutcome, WriterId};
 use cairn_simulation::{Simulation, Who};
 use futures::TryStreamExt;
@@ -21,7 +21,11 @@ fn import(number: u64) -> ImportedWrite {
         after: Some(SequenceNumber(0)),
         atomic_writes: vec![vec![Event { sequence_number: SequenceNumber(number), ..Event::default() }]],
     };
-    ImportedWrite { write, origins: vec![Origin { timestamp: Some(time_of(number)), writer: WriterId::new("original").ok() }] }
+    ImportedWrite {
+        write,
+        marks: DeleteMarks::default(),
+        origins: vec![Origin { timestamp: Some(time_of(number)), writer: WriterId::new("original").ok() }],
+    }
 }
 
 /// The old node panics if a new command reaches it.

@@ -51,7 +51,7 @@ impl Command {
     #[must_use]
     pub fn version(&self) -> u16 {
         match self {
-            Self::Write(write) if write.has_origins() => 2,
+            Self::Write(write) if write.is_import() => 2,
             _ => 1,
         }
     }
@@ -73,7 +73,7 @@ impl Command {
                 check_size(
                     "bytes of a write",
                     self.encoded_len(),
-                    if write.has_origins() { IMPORT_BYTES_MAX } else { WRITE_BYTES_MAX },
+                    if write.is_import() { IMPORT_BYTES_MAX } else { WRITE_BYTES_MAX },
                 )
             }
             Self::Claim(claim) if claim.writer.is_empty() => Err(Invalid::WriterId { reason: "must not be empty in a claim" }),
@@ -114,6 +114,17 @@ pub struct Write {
     pub after: Option<SequenceNumber>,
     /// The atomic writes, with strictly increasing sequence numbers. If empty, the command is only a check of `after`.
     pub atomic_writes: AtomicWrites,
+    /// Deletes events in the same step, so that no reader sees an imported event that is deleted. Boxed, because it is rare.
+    pub marks: Option<Box<DeleteMarks>>,
+}
+
+/// The delete watermarks that a write raises if it stores anything. They are clamped to the new highest sequence number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DeleteMarks {
+    /// Events up to this number are deleted.
+    pub deleted_to: SequenceNumber,
+    /// Events up to this number are deleted permanently. At most `deleted_to`.
+    pub removed_to: SequenceNumber,
 }
 
 impl Write {
@@ -123,7 +134,17 @@ impl Write {
         self.atomic_writes.iter().any(AtomicWrite::has_origins)
     }
 
+    fn is_import(&self) -> bool {
+        self.marks.is_some() || self.has_origins()
+    }
+
     fn check(&self) -> Result<(), Invalid> {
+        if let Some(marks) = &self.marks {
+            check_range(marks.deleted_to)?;
+            if marks.removed_to > marks.deleted_to {
+                return Err(Invalid::Field { field: "removed_to", reason: "must not exceed deleted_to" });
+            }
+        }
         check_size("atomic writes in a write", self.atomic_writes.len(), WRITE_ATOMIC_WRITES_MAX)?;
         self.after.map_or(Ok(()), check_range)?;
         let mut previous = SequenceNumber(0);

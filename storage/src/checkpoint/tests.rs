@@ -123,6 +123,7 @@ async fn frames_are_bounded_when_records_are_much_larger_than_rows() {
             epoch: None,
             after: None,
             atomic_writes: (1..=1_000).map(|number| empty(entry * 1_000 + number).expect("valid")).collect(),
+            marks: None,
         };
         harness.apply(vec![Command::Write(written)]).await;
     }

@@ -83,9 +83,15 @@ pub struct ImportRequest {
     /// The events.
     #[prost(message, optional, tag = "1")]
     pub write: Option<PipelinedWrite>,
-    /// One for each event.
+    /// One for each event, or none if it deletes.
     #[prost(message, repeated, tag = "2")]
     pub origins: Vec<Origin>,
+    /// Events up to this number are deleted in the same step.
+    #[prost(int64, tag = "3")]
+    pub deleted_to: i64,
+    /// Events up to this number are deleted permanently.
+    #[prost(int64, tag = "4")]
+    pub removed_to: i64,
 }
 
 /// `cairn.v1.WriteRequest`, with its strings and atomic writes left undecoded.

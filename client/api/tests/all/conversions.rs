@@ -71,6 +71,7 @@ fn write() -> impl Strategy<Value = (v1::WriteRequest, Write)> {
             epoch: epoch.map(WriterEpoch),
             after: after.map(SequenceNumber),
             atomic_writes: atomic_writes.iter().map(|events| AtomicWrite::new(events).unwrap()).collect(),
+            marks: None,
         };
         (wire, write)
     })

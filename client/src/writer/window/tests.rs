@@ -174,6 +174,7 @@ impl World {
             epoch: Some(WriterEpoch(request.epoch)),
             after: Some(SequenceNumber(request.first.0 - 1)),
             atomic_writes: [AtomicWrite::new(&events).unwrap()].into(),
+            marks: None,
         };
         let replies = self.store.apply(&Batch { moment: Timestamp(2), commands: vec![Command::Write(write)] });
         match replies.into_iter().next() {

@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 
 use anyhow::Context;
 use cairn_client::{Error, HighestReply};
-use cairn_machine::{Event, Origin, PersistenceId, Position, SequenceNumber, Slice, WriterEpoch};
+use cairn_machine::{DeleteMarks, Event, Origin, PersistenceId, Position, SequenceNumber, Slice, WriterEpoch};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{Imported, Input, InputDeletion, InputWrite, Run, difference, key_of};
@@ -23,6 +23,7 @@ const WINDOWS_IN_FLIGHT: u32 = 3;
 #[derive(Default)]
 pub(super) struct Plan {
     pub writes: Vec<PlannedWrite>,
+    /// What the marks of the writes leave to delete.
     pub deletions: Vec<InputDeletion>,
 }
 
@@ -32,8 +33,15 @@ pub(super) struct PlannedWrite {
     /// `None` takes the journal over. `after` alone would not make a write depend on the previous one: another writer may have
     /// stored that number.
     pub epoch: Option<WriterEpoch>,
-    /// Whether it only sets the highest sequence number, and is deleted with its window.
-    pub is_placeholder: bool,
+    /// What is deleted in the same step.
+    pub marks: DeleteMarks,
+}
+
+impl PlannedWrite {
+    /// The number of its events that come from the input. One that is removed at once is a placeholder.
+    pub fn imported_events(&self) -> u64 {
+        if self.marks.removed_to.0 > 0 { 0 } else { self.input.events.len() as u64 }
+    }
 }
 
 /// What the import knows about one journal.
@@ -104,7 +112,11 @@ impl<'a> Planner<'a> {
                 Input::Deletion(deletion) => {
                     let head = &heads[&deletion.persistence_id];
                     if head.deleted_to < deletion.deleted_to || head.removed_to < deletion.removed_to {
-                        self.plan_deletion(deletion, &mut plan).await?;
+                        self.plan_deletion(deletion, &mut plan)?;
+                    } else if head.removed_to >= deletion.deleted_to {
+                        // An interrupted run may have emptied the journal, which later events of the input continue.
+                        let journal = self.journals.get_mut(&key_of(&deletion.persistence_id)).expect("its head was read");
+                        journal.reached = journal.reached.max(deletion.deleted_to);
                     }
                 }
             }
@@ -200,7 +212,7 @@ impl<'a> Planner<'a> {
         Ok(found.into_iter().zip(events).map(|(found, (event, _))| found.unwrap_or_else(|| absent(event))).collect())
     }
 
-    /// Counts the events that the cluster has, and plans the others. Returns whether any must then be logically deleted.
+    /// Counts the events that the cluster has, and plans the others. Returns whether any of the former must be deleted.
     fn plan_write(&mut self, mut write: InputWrite, mut found: Option<&mut VecDeque<Found>>, plan: &mut Plan) -> bool {
         let (run, id) = (self.run, &write.persistence_id);
         let journal = self.journals.get_mut(&key_of(id)).expect("its head was read");
@@ -250,30 +262,25 @@ impl<'a> Planner<'a> {
             return false;
         }
         *last_position = Position(u64::MAX);
-        needs_deletion |= write.first() <= write.deleted_to;
-        plan.writes.push(journal.append(write, false));
+        let later = run.settings.deleted_later.get(&key_of(&write.persistence_id)).copied().unwrap_or_default();
+        let deleted_to =
+            Some(write.deleted_to.max(later).min(write.last())).filter(|to| *to >= write.first()).unwrap_or_default();
+        plan.writes.push(journal.append(write, DeleteMarks { deleted_to, removed_to: SequenceNumber(0) }));
         needs_deletion
     }
 
     /// Plans a deletion that the cluster lacks. It must cover no event that the input has not vouched for.
-    async fn plan_deletion(&mut self, mut deletion: InputDeletion, plan: &mut Plan) -> anyhow::Result<()> {
-        let (run, id, to) = (self.run, &deletion.persistence_id, deletion.deleted_to);
-        let placeholder = Event { sequence_number: to, ..Event::default() };
-        let known = &self.journals[&key_of(id)];
-        // An interrupted run may have stored the placeholder.
-        let may_have_placeholder = known.reached < to && to <= known.highest && known.left_alone.is_none();
-        let has_placeholder = may_have_placeholder
-            && !run.settings.appends
-            && matches!(self.compare(id, &[(&placeholder, &Origin::default())]).await?[0], Found::Same { .. });
+    fn plan_deletion(&mut self, deletion: InputDeletion, plan: &mut Plan) -> anyhow::Result<()> {
+        let (id, to) = (&deletion.persistence_id, deletion.deleted_to);
         let journal = self.journals.get_mut(&key_of(id)).expect("its head was read");
-        if has_placeholder {
-            (journal.reached, deletion.removed_to) = (to, to);
+        if journal.reached < to && journal.check_continues(self.run, id).is_none() && journal.highest < to {
+            // Only an event can raise the highest sequence number.
+            let placeholder = vec![Event { sequence_number: to, ..Event::default() }];
+            let write = InputWrite::new(deletion.persistence_id, placeholder, vec![Origin::default()])?;
+            plan.writes.push(journal.append(write, DeleteMarks { deleted_to: to, removed_to: to }));
+        } else {
+            plan.deletions.push(deletion);
         }
-        if journal.reached < to && journal.check_continues(run, id).is_none() && journal.highest < to {
-            plan.writes.push(journal.append(InputWrite::new(id.clone(), vec![placeholder], vec![Origin::default()])?, true));
-            deletion.removed_to = to;
-        }
-        plan.deletions.push(deletion);
         Ok(())
     }
 }
@@ -299,13 +306,13 @@ impl Journal {
         self.left_alone
     }
 
-    fn append(&mut self, input: InputWrite, is_placeholder: bool) -> PlannedWrite {
+    fn append(&mut self, input: InputWrite, marks: DeleteMarks) -> PlannedWrite {
         let (after, epoch) = (self.highest, self.is_held.then_some(self.epoch));
         if !self.is_held {
             (self.is_held, self.epoch) = (true, WriterEpoch(self.epoch.0 + 1));
         }
         (self.highest, self.reached) = (input.last(), input.last());
-        PlannedWrite { input, after, epoch, is_placeholder }
+        PlannedWrite { input, after, epoch, marks }
     }
 }
 

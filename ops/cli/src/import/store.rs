@@ -1,4 +1,4 @@
-//! Carries out a plan: sends each shard's writes in batches, and then the deletions.
+//! Carries out a plan: sends each shard's writes in batches, and then the remaining deletions.
 //!
 //! Invariant: a shard has at most one batch in flight, which is cheap enough to become one Raft entry. Every attempt sends the
 //! whole batch, so a write is never stored before an earlier one, even by a late attempt.
@@ -10,7 +10,7 @@ use std::iter::Peekable;
 use anyhow::Context;
 use cairn_client::{Deletion, Error, ImportedWrite, Write};
 use cairn_machine::limits::PIPELINE_MESSAGE_REQUESTS_MAX;
-use cairn_machine::{PersistenceId, Position, SequenceNumber, Slice, WriteOutcome};
+use cairn_machine::{PersistenceId, Position, Refusal, SequenceNumber, Slice, WriteOutcome};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::plan::{Plan, PlannedWrite};
@@ -21,8 +21,8 @@ use crate::exit::{Exit, ExitError};
 const REQUEST_COST_MAX: usize = 16 * 1024;
 /// A costlier batch could be split over Raft entries, of which the first may fail and the second succeed.
 const BATCH_COST_MAX: usize = 256 * 1024;
-/// The encoded writer id, epoch, expected number and lengths of a request.
-const REQUEST_HEADER_BYTES_MAX: usize = 80;
+/// The encoded writer id, epoch, expected number, marks and lengths of a request.
+const REQUEST_HEADER_BYTES_MAX: usize = 100;
 /// The encoded numbers and lengths of an atomic write.
 const WRITE_HEADER_BYTES_MAX: usize = 32;
 
@@ -56,7 +56,7 @@ impl<'a> Store<'a> {
         let mut by_shard = Vec::from_iter((0..self.run.shards).map(|_| Vec::new()));
         for write in plan.writes {
             if self.is_lost(&write.input.persistence_id) {
-                self.run.totals.borrow_mut().skipped_for_other_writer += imported_events(&write);
+                self.run.totals.borrow_mut().skipped_for_other_writer += write.imported_events();
             } else {
                 by_shard[usize::from(Slice::of(&write.input.persistence_id).shard(self.run.shards).0)].push(write);
             }
@@ -81,7 +81,7 @@ impl<'a> Store<'a> {
             requests.iter().for_each(|request| self.run.observer.sent(&request.write));
             let replies = self.run.cairn.import_batch(&requests).await;
             if matches!(&replies, Err(Error::Invalid { message }) if message.contains("unknown to this node")) {
-                let message = "a node before version 0.3 cannot store original times; upgrade all nodes";
+                let message = "a node before version 0.3 cannot import original times or deleted events; upgrade all nodes";
                 return Err(ExitError::new(Exit::Rejected, message).into());
             }
             let replies = replies.with_context(|| format!("write {:?}", requests[0].write.persistence_id))?;
@@ -93,6 +93,14 @@ impl<'a> Store<'a> {
                         let totals = &mut *self.run.totals.borrow_mut();
                         totals.stored += count;
                         totals.out_of_order += u64::from(std::mem::replace(&mut last_position, position) > position);
+                        continue;
+                    }
+                    // A placeholder of this batch removed the write, so the retry of the batch did not recognize it.
+                    let removes = |other: &ImportedWrite| {
+                        other.marks.removed_to.0 > 0 && other.write.persistence_id == write.persistence_id
+                    };
+                    if *outcome == WriteOutcome::Refused(Refusal::Forgotten) && requests.iter().any(removes) {
+                        self.run.totals.borrow_mut().stored += count;
                         continue;
                     }
                     self.run.totals.borrow_mut().skipped_for_other_writer += count;
@@ -125,8 +133,8 @@ impl<'a> Store<'a> {
                 break;
             }
             let planned = writes.next().expect("it was peeked");
-            batch.counts.push(imported_events(&planned));
-            let PlannedWrite { input: InputWrite { persistence_id, events, origins, .. }, after, epoch, .. } = planned;
+            batch.counts.push(planned.imported_events());
+            let PlannedWrite { input: InputWrite { persistence_id, events, origins, .. }, after, epoch, marks } = planned;
             if !extends {
                 let write = Write {
                     persistence_id,
@@ -135,11 +143,13 @@ impl<'a> Store<'a> {
                     after: Some(after),
                     atomic_writes: Vec::new(),
                 };
-                batch.requests.push(ImportedWrite { write, origins: Vec::new() });
+                batch.requests.push(ImportedWrite { write, origins: Vec::new(), marks });
                 request_cost = 0;
             }
             let request = batch.requests.last_mut().expect("it was found or added");
             request.write.atomic_writes.push(events);
+            request.marks.deleted_to = request.marks.deleted_to.max(marks.deleted_to);
+            request.marks.removed_to = request.marks.removed_to.max(marks.removed_to);
             if settings.stores_origins {
                 request.origins.extend(origins);
             }
@@ -159,8 +169,4 @@ impl<'a> Store<'a> {
         }
         Ok(())
     }
-}
-
-fn imported_events(write: &PlannedWrite) -> u64 {
-    if write.is_placeholder { 0 } else { write.input.events.len() as u64 }
 }

@@ -32,8 +32,8 @@ fn settings() -> ImportSettings {
 }
 
 async fn run_with(cairn: &Cairn, text: &str, settings: ImportSettings) -> anyhow::Result<(Imported, Vec<String>)> {
-    let (reasons, stores_origins) = (Reasons::default(), Inputs::new(text.as_bytes()).check(None).await?.has_origins);
-    let settings = ImportSettings { stores_origins, ..settings };
+    let (reasons, contents) = (Reasons::default(), Inputs::new(text.as_bytes()).check(None).await?);
+    let settings = ImportSettings { stores_origins: contents.has_origins, deleted_later: contents.deleted_later, ..settings };
     Ok((import(Inputs::new(text.as_bytes()).into_stream(), cairn, &settings, &reasons).await?, reasons.0.take()))
 }
 
@@ -125,7 +125,7 @@ impl Observer for Costs {
     fn sent(&self, write: &Write) {
         let atomic_writes = write.atomic_writes.iter().map(|events| AtomicWrite::new(events).expect("is valid")).collect();
         let Write { persistence_id, writer, epoch, after, .. } = write.clone();
-        let command = Command::Write(cairn_machine::Write { persistence_id, writer, epoch, after, atomic_writes });
+        let command = Command::Write(cairn_machine::Write { persistence_id, writer, epoch, after, atomic_writes, marks: None });
         let of_events: usize = write.atomic_writes.iter().flatten().map(|event| 16 + 192 * event.tags.len()).sum();
         self.0[shard_of(&write.persistence_id)]
             .borrow_mut()
@@ -243,6 +243,74 @@ async fn deleted_events_are_counted_as_skipped() {
     let expected =
         Imported { skipped_as_permanently_deleted: 2, skipped_as_deleted: 3, already_present: 5, ..Imported::default() };
     assert_eq!(run(&cairn, &text).await, Imported { incomplete_journals: 1, ..expected });
+}
+
+/// Each way in which a file deletes. Only the events named "live" may ever be visible.
+fn with_deletions() -> String {
+    let marks = |id: &str, to: u64, removed: u64| {
+        format!(r#"{{"persistence_id":"{id}","deleted_to":{to},"removed_to":{removed}}}"#) + "\n"
+    };
+    let flagged = |text: String| text.replace(r#""tags""#, r#""deleted":true,"tags""#);
+    let of_one_write = |text: String| text.replace(r#""tags""#, r#""write":1,"tags""#);
+    [
+        flagged(lines("flagged", 1..=3, "x")),
+        lines("marked-later", 1..=3, "x"),
+        of_one_write(flagged(lines("half", 1..=1, "x")) + &lines("half", 2..=2, "live")),
+        marks("emptied", 7, 7),
+        marks("continued", 5, 5),
+        lines("continued", 6..=6, "live"),
+        lines("overtaken", 1..=2, "x"),
+        marks("overtaken", 9, 0),
+        lines("flagged", 4..=4, "live"),
+        lines("marked-later", 4..=4, "live"),
+        marks("flagged", 3, 1),
+        marks("marked-later", 3, 2),
+    ]
+    .concat()
+}
+
+async fn assert_only_live_events_are_visible(cairn: &Cairn) -> usize {
+    let visible: Vec<_> = cairn.subscribe().current().start().into_stream().try_collect().await.unwrap();
+    for event in &visible {
+        assert!(String::from_utf8_lossy(&event.stored.event.payload.bytes).contains("live"), "{event:?}");
+    }
+    visible.len()
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_events_and_placeholders_are_invisible_after_every_command() {
+    for (window_inputs_max, writes_per_request_max) in [(1, 1), (100, 1), (100, 16)] {
+        for last_command in 0.. {
+            let (cluster, mut commands) = (MemoryCairn::new(), 0..);
+            cluster.inject(move |_| if commands.next() <= Some(last_command) { Fault::None } else { Fault::LoseRequest });
+            let settings = ImportSettings { window_inputs_max, writes_per_request_max, ..settings() };
+            let (cairn, text) = (cluster.client(), with_deletions());
+            let is_complete = run_with(&cairn, &text, settings).await.is_ok();
+            assert_only_live_events_are_visible(&cairn).await;
+
+            cluster.inject(|_| Fault::None);
+            run(&cairn, &text).await;
+            assert_eq!(assert_only_live_events_are_visible(&cairn).await, 4);
+            for (id, expected) in
+                [("flagged", [4, 3, 1]), ("marked-later", [4, 3, 2]), ("emptied", [7; 3]), ("overtaken", [9; 3])]
+            {
+                let head = cairn.journal(id).unwrap().highest().await.unwrap();
+                assert_eq!([head.highest.0, head.deleted_to.0, head.removed_to.0], expected, "{id} after command {last_command}");
+            }
+            if is_complete {
+                break;
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn resent_batch_with_placeholders_is_complete() {
+    for lost in 0..16 {
+        let (cluster, mut commands) = (MemoryCairn::new(), 0..);
+        cluster.inject(move |_| if commands.next() == Some(lost) { Fault::LoseAnswer } else { Fault::None });
+        assert_eq!(run(&cluster.client(), &with_deletions()).await, Imported { stored: 13, ..Imported::default() }, "{lost}");
+    }
 }
 
 #[tokio::test]

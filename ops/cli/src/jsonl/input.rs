@@ -3,7 +3,7 @@
 //! Invariants
 //! - The lines of an atomic write must be adjacent and complete. If they are not, that is an error rather than a smaller write.
 //! - At most one line and one atomic write are buffered, each within its size limit. Only the check grows with the input, by a
-//!   hash and two numbers per journal.
+//!   hash and a few numbers per journal.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -133,7 +133,7 @@ pub struct Inputs<R> {
 }
 
 /// What a valid input holds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
     /// The number of events.
     pub events: u64,
@@ -143,6 +143,8 @@ pub struct Contents {
     pub journals_with_gaps: u64,
     /// Whether any event has an original time or writer.
     pub has_origins: bool,
+    /// By key, the journals in which a line with marks deletes events that do not have `deleted`, and up to where.
+    pub deleted_later: BTreeMap<u128, SequenceNumber>,
 }
 
 /// An input with its place in the file.
@@ -159,7 +161,8 @@ struct Seen {
     write: SequenceNumber,
     last: SequenceNumber,
     has_gap: bool,
-    has_live_event: bool,
+    /// The first event without `deleted`, or 0.
+    first_live: SequenceNumber,
 }
 
 /// An atomic write under construction.
@@ -242,11 +245,16 @@ impl<R: AsyncBufRead + Unpin> Inputs<R> {
         // A hash table would take twice the memory each time that it grows.
         let (mut contents, mut journals) = (Contents::default(), BTreeMap::<u128, Seen>::new());
         while let Some(Located { line, write, input }) = self.next().await? {
-            let seen = journals.entry(key_of(input.persistence_id())).or_default();
+            let key = key_of(input.persistence_id());
+            let seen = journals.entry(key).or_default();
             let input = match input {
                 Input::Write(input) => input,
                 Input::Deletion(InputDeletion { deleted_to, .. }) => {
                     seen.last = seen.last.max(deleted_to);
+                    if (1..=deleted_to.0).contains(&seen.first_live.0) {
+                        let to = contents.deleted_later.entry(key).or_default();
+                        *to = deleted_to.max(*to);
+                    }
                     continue;
                 }
             };
@@ -257,7 +265,7 @@ impl<R: AsyncBufRead + Unpin> Inputs<R> {
             if first <= seen.last {
                 return Err(InputError::NotIncreasing { line, persistence_id, first, last: seen.last });
             }
-            if seen.has_live_event && input.deleted_to >= first {
+            if seen.first_live.0 > 0 && input.deleted_to >= first {
                 return Err(InputError::DeletedAfterLive { line, persistence_id, number: first });
             }
             let times = input.origins.iter().filter_map(|origin| origin.timestamp.map(TimeRange::at));
@@ -270,7 +278,12 @@ impl<R: AsyncBufRead + Unpin> Inputs<R> {
             contents.events += input.events.len() as u64;
             contents.atomic_writes += 1;
             contents.has_origins |= input.origins.iter().any(|origin| *origin != Origin::default());
-            *seen = Seen { write, last, has_gap, has_live_event: input.deleted_to < last };
+            let mut numbers = input.events.iter().map(|event| event.sequence_number);
+            let first_live = match seen.first_live {
+                SequenceNumber(0) => numbers.find(|number| *number > input.deleted_to).unwrap_or_default(),
+                known => known,
+            };
+            *seen = Seen { write, last, has_gap, first_live };
         }
         Ok(contents)
     }

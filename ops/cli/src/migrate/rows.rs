@@ -25,7 +25,7 @@ const COMMON: &str = "id, number, time, serializer, manifest, payload, meta_seri
 
 /// The query `events` with keys that never decrease within a journal. It sorts the whole table.
 pub fn with_due_keys(events: &str) -> String {
-    format!("SELECT {COMMON}, writer, adapter, tags, {DUE} AS key FROM ({events}) e")
+    format!("SELECT {COMMON}, writer, adapter, tags, deleted, {DUE} AS key FROM ({events}) e")
 }
 
 /// The events or durable states of `query` with keys in the range, each as an atomic write.
@@ -36,8 +36,9 @@ pub fn writes<'a>(
     order: &str,
 ) -> impl Stream<Item = anyhow::Result<InputWrite>> + Unpin + use<'a> {
     let (first, last, now) = (keys.start(), keys.end(), SystemClock.now());
-    let query =
-        format!("SELECT {COMMON}, writer, adapter, tags FROM ({query}) e WHERE key BETWEEN {first} AND {last} ORDER BY {order}");
+    let query = format!(
+        "SELECT {COMMON}, writer, adapter, tags, deleted FROM ({query}) e WHERE key BETWEEN {first} AND {last} ORDER BY {order}"
+    );
     sqlx::query(AssertSqlSafe(query)).fetch(connection).map(move |row| convert(&row?, "event", |row| write(row, now)))
 }
 
@@ -100,5 +101,9 @@ fn write(row: &PgRow, now: Timestamp) -> anyhow::Result<InputWrite> {
         tags: tags.filter(|tag| !tag.is_empty()).collect(),
     };
     let origin = Origin { timestamp: Some(time), writer: Some(writer) };
-    Ok(InputWrite::new(PersistenceId::new(row.try_get::<&str, _>(0)?)?, vec![event], vec![origin])?)
+    let mut write = InputWrite::new(PersistenceId::new(row.try_get::<&str, _>(0)?)?, vec![event], vec![origin])?;
+    if row.try_get::<Option<bool>, _>(12)? == Some(true) {
+        write.deleted_to = write.last();
+    }
+    Ok(write)
 }

@@ -196,6 +196,42 @@ fn second_run_copies_what_is_new_and_applies_deletions_and_changes() {
 }
 
 #[test]
+fn live_subscriber_sees_no_deleted_event_or_placeholder_of_any_import() {
+    let Some(sides) = Sides::start(JDBC, "1") else { return };
+    let mut command = sides.cluster.command(&["-o", "json", "journal", "query", "--follow"]);
+    let mut follower = Process(command.stdout(Stdio::piped()).spawn().expect("it runs"));
+    let mut printed = BufReader::new(follower.0.stdout.take().unwrap()).lines();
+    let mut assert_next_is = |id: &str, number: u64| {
+        let event: Value = serde_json::from_str(&printed.next().expect("a line").unwrap()).expect("JSON");
+        assert_has(&event, &json!({"persistence_id": id, "sequence_number": number}));
+    };
+    // The subscriber is at the tail once it has the event of a first run.
+    sides.insert("first/1");
+    sides.migrate(&[]).ok();
+    assert_next_is("first", 1);
+    // Each import takes several windows, so a deletion in a later command would come far too late.
+    sides.sql(
+        "INSERT INTO event_journal (persistence_id, sequence_number, deleted) SELECT 'j' || n % 50, 1 + n / 50, true
+            FROM generate_series(0, 9999) n ORDER BY n;",
+    );
+    sides.insert("j0/201");
+    assert_has(&sides.migrate(&[]).json(), &json!({"events_stored": 10_001, "journals_with_new_deletions": 50}));
+    assert_next_is("j0", 201);
+
+    let emptied =
+        |prefix: &str| String::from_iter((0..5_000).map(|n| format!(r#"{{"persistence_id":"{prefix}{n}","deleted_to":3}}"#)));
+    sides.cluster.run_with_input(&["snapshot", "import", "-"], emptied("s").as_bytes()).ok();
+    let event =
+        |id: &str, number: u64, more: &str| format!(r#"{{"persistence_id":"{id}","sequence_number":{number},"event":0{more}}}"#);
+    let events = (1..=5_000).map(|number| event("flagged", number, r#","deleted":true"#) + &event("marked", number, ""));
+    let file = String::from_iter(events) + &emptied("e") + r#"{"persistence_id":"marked","deleted_to":4999}"#;
+    sides.cluster.run_with_input(&["journal", "import", "-"], file.as_bytes()).ok();
+    assert_next_is("marked", 5_000);
+    sides.next_number("last");
+    assert_next_is("last", 1);
+}
+
+#[test]
 fn open_transaction_holds_a_run_back_so_that_the_order_is_kept() {
     let early = [
         (JDBC, "INSERT INTO event_journal (persistence_id, sequence_number) VALUES ('early', 1);", ""),

@@ -44,6 +44,7 @@ fn batch(index: u64) -> Batch {
             epoch: None,
             after: None,
             atomic_writes: atomic_writes.into(),
+            marks: None,
         })
     };
     let (persistence_id, to) = (name(JOURNALS - 1), SequenceNumber(index - 1));

@@ -51,6 +51,7 @@ pub fn write(journal: u64, number: u64) -> Write {
         epoch: (number > 1).then_some(WriterEpoch(1)),
         after: Some(SequenceNumber(number - 1)),
         atomic_writes: [AtomicWrite::new(&[event(number)]).expect("within the limits")].into(),
+        marks: None,
     }
 }
 

@@ -11,8 +11,8 @@ use super::record::{payload, put_payload};
 use super::wire::{BufferedSink, Length, Reader, Sink, bytes_field, option, signed, varint};
 use crate::batch::{Batch, STATE_MACHINE_VERSION};
 use crate::command::{
-    AbortUpload, AtomicWrites, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk,
-    SnapshotData, Write,
+    AbortUpload, AtomicWrites, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot,
+    SnapshotChunk, SnapshotData, Write,
 };
 use crate::event::AtomicWrite;
 use crate::ids::{SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
@@ -26,6 +26,8 @@ const SAVE_SNAPSHOT: u8 = 5;
 const DELETE_SNAPSHOT: u8 = 6;
 const DELETE_SNAPSHOTS: u8 = 7;
 const ABORT_UPLOAD: u8 = 8;
+/// A write, followed by its delete marks. Since version 2.
+const WRITE_WITH_MARKS: u8 = 9;
 
 const INLINE: u8 = 0;
 const UPLOADED: u8 = 1;
@@ -85,7 +87,8 @@ pub(crate) fn decode_batch(bytes: &Bytes) -> Result<Batch, DecodeError> {
 
 fn kind(command: &Command) -> u8 {
     match command {
-        Command::Write(_) => WRITE,
+        Command::Write(Write { marks: None, .. }) => WRITE,
+        Command::Write(_) => WRITE_WITH_MARKS,
         Command::Claim(_) => CLAIM,
         Command::DeleteTo(_) => DELETE_TO,
         Command::SnapshotChunk(_) => SNAPSHOT_CHUNK,
@@ -143,6 +146,11 @@ fn put_command(sink: &mut impl Sink, command: &Command) {
 fn command(reader: &mut Reader<'_>, kind: u8) -> Result<Command, DecodeError> {
     Ok(match kind {
         WRITE => Command::Write(write(reader)?),
+        WRITE_WITH_MARKS => {
+            let write = write(reader)?;
+            let marks = DeleteMarks { deleted_to: reader.sequence_number()?, removed_to: reader.sequence_number()? };
+            Command::Write(Write { marks: Some(Box::new(marks)), ..write })
+        }
         CLAIM => Command::Claim(Claim {
             persistence_id: reader.persistence_id()?,
             writer: reader.writer()?,
@@ -206,6 +214,10 @@ fn put_write(sink: &mut impl Sink, write: &Write) {
         varint(sink, u64::from(atomic_write.count));
         bytes_field(sink, &atomic_write.body);
     }
+    if let Some(marks) = &write.marks {
+        varint(sink, marks.deleted_to.0);
+        varint(sink, marks.removed_to.0);
+    }
 }
 
 fn write(reader: &mut Reader<'_>) -> Result<Write, DecodeError> {
@@ -217,7 +229,7 @@ fn write(reader: &mut Reader<'_>) -> Result<Write, DecodeError> {
     for _ in 0..count {
         atomic_writes.push(atomic_write(reader)?);
     }
-    Ok(Write { persistence_id, writer, epoch, after, atomic_writes })
+    Ok(Write { persistence_id, writer, epoch, after, atomic_writes, marks: None })
 }
 
 /// One byte each for first, last, count and body length, plus one byte of body.

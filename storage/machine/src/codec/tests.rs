@@ -10,8 +10,8 @@ use super::*;
 use crate::batch::{Batch, STATE_MACHINE_VERSION};
 use crate::change::{FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
 use crate::command::{
-    AbortUpload, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk, SnapshotData,
-    Write,
+    AbortUpload, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk,
+    SnapshotData, Write,
 };
 use crate::event::{AtomicWrite, Event, Invalid, Payload};
 use crate::ids::{JournalId, PersistenceId, Position, SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
@@ -100,9 +100,11 @@ fn save_snapshot() -> impl Strategy<Value = SaveSnapshot> {
 }
 
 fn command() -> impl Strategy<Value = Command> {
-    let write = (sender(), option::of(sequence_number()), vec(atomic_write(), 0..4)).prop_map(
-        |((persistence_id, writer, epoch), after, atomic_writes)| {
-            Command::Write(Write { persistence_id, writer, epoch, after, atomic_writes: atomic_writes.into() })
+    let marks = (sequence_number(), sequence_number())
+        .prop_map(|(deleted_to, removed_to)| Box::new(DeleteMarks { deleted_to, removed_to }));
+    let write = (sender(), option::of(sequence_number()), vec(atomic_write(), 0..4), option::weighted(0.1, marks)).prop_map(
+        |((persistence_id, writer, epoch), after, atomic_writes, marks)| {
+            Command::Write(Write { persistence_id, writer, epoch, after, atomic_writes: atomic_writes.into(), marks })
         },
     );
     let claim = (persistence_id(), writer(), any_u64()).prop_map(|(persistence_id, writer, epoch_read)| {

@@ -3,6 +3,8 @@
 //! Sequence numbers are the idempotency keys. If the same writer resends the same atomic write with the same sequence numbers, it
 //! gets the original reply, regardless of what happened in between. The exception is a write whose first event was permanently
 //! deleted and that is not the journal's last write, which gets `Forgotten`.
+//!
+//! The delete marks of an import are part of the head that precedes its events. A retry or a rejected write deletes nothing.
 
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_128;
@@ -146,6 +148,10 @@ impl<V: View> Attempt<'_, V> {
             timestamp: last.timestamp,
             digest: digest_of(&last.writer, &last.body),
         });
+        if let Some(marks) = &self.write.marks {
+            self.head.deleted_to = self.head.deleted_to.max(marks.deleted_to.min(self.head.highest));
+            self.head.removed_to = self.head.removed_to.max(marks.removed_to.min(self.head.highest));
+        }
         self.changes.insert(0, Change::Head { persistence_id: self.write.persistence_id.clone(), head: self.head });
         Decision { reply, changes: self.changes }
     }

@@ -37,7 +37,14 @@ pub fn singles(numbers: impl IntoIterator<Item = u64>) -> Vec<AtomicWrite> {
 }
 
 pub fn write(journal: &str, by: &str, atomic_writes: Vec<AtomicWrite>) -> Write {
-    Write { persistence_id: name(journal), writer: writer(by), epoch: None, after: None, atomic_writes: atomic_writes.into() }
+    Write {
+        persistence_id: name(journal),
+        writer: writer(by),
+        epoch: None,
+        after: None,
+        atomic_writes: atomic_writes.into(),
+        marks: None,
+    }
 }
 
 pub fn claim(journal: &str, by: &str, epoch_read: u64) -> Command {

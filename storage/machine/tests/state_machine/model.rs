@@ -39,6 +39,7 @@ fn random_commands_match_the_model() {
     }
     let kinds = [
         "stored",
+        "stored with marks",
         "same",
         "conflict",
         "fenced",

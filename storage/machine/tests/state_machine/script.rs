@@ -54,6 +54,7 @@ pub fn parse(line: &str) -> Line {
             epoch: words.epoch(),
             after: words.number("after"),
             atomic_writes: data.split_whitespace().map(atomic_write).collect(),
+            marks: None,
         }),
         "claim" => Command::Claim(Claim {
             persistence_id: journal(),

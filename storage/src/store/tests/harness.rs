@@ -548,6 +548,7 @@ pub(crate) fn write(name: &str, events: &[Event]) -> Command {
         epoch: None,
         after: None,
         atomic_writes: [AtomicWrite::new(events).expect("valid")].into(),
+        marks: None,
     })
 }
 

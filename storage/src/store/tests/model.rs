@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use cairn_machine::{
-    AbortUpload, AtomicWrite, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, Event, SaveId, SequenceNumber,
-    SnapshotChunk, SnapshotData, Write, WriterEpoch,
+    AbortUpload, AtomicWrite, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, Event, SaveId,
+    SequenceNumber, SnapshotChunk, SnapshotData, Write, WriterEpoch,
 };
 use proptest::prelude::*;
 use uuid::Uuid;
@@ -31,6 +31,8 @@ enum Proposal {
         writer: u8,
         back: u64,
         writes: Vec<(u64, u64, bool)>,
+        /// How far the delete marks are below the last event, and below each other.
+        marks: Option<(u64, u64)>,
     },
     Claim {
         name: u8,
@@ -77,10 +79,10 @@ enum Proposal {
 }
 
 fn proposals() -> impl Strategy<Value = Proposal> {
-    let name = 0..5u8;
+    let (name, marks) = (0..5u8, proptest::option::weighted(0.15, (0..3u64, 0..3u64)));
     prop_oneof![
-        8 => (name.clone(), 0..2u8, 0..6u64, proptest::collection::vec((0..3u64, 1..4u64, any::<bool>()), 1..4))
-            .prop_map(|(name, writer, back, writes)| Proposal::Write { name, writer, back: back.saturating_sub(4), writes }),
+        8 => (name.clone(), 0..2u8, 0..6u64, proptest::collection::vec((0..3u64, 1..4u64, any::<bool>()), 1..4), marks)
+            .prop_map(|(name, writer, back, writes, marks)| Proposal::Write { name, writer, back: back.saturating_sub(4), writes, marks }),
         1 => (name.clone(), 0..3u8).prop_map(|(name, writer)| Proposal::Claim { name, writer }),
         2 => (name.clone(), 0..9u64, any::<bool>()).prop_map(|(name, back, permanent)| Proposal::Delete { name, back, permanent }),
         2 => (name.clone(), 0..4u128, 0..3u32, 1..300usize)
@@ -118,7 +120,7 @@ fn tags(number: u64) -> &'static [&'static str] {
 fn command(harness: &Harness, proposal: &Proposal) -> Option<Command> {
     let highest = |number: u8| harness.model.highest(&id(&name(number))).0;
     Some(match *proposal {
-        Proposal::Write { name: number, writer: by, back, ref writes } => {
+        Proposal::Write { name: number, writer: by, back, ref writes, marks } => {
             let mut next = (highest(number) + 1).saturating_sub(back).max(1);
             let mut atomic_writes = Vec::new();
             for (gap, count, is_tagged) in writes {
@@ -129,7 +131,11 @@ fn command(harness: &Harness, proposal: &Proposal) -> Option<Command> {
                 next = first + count;
             }
             let (persistence_id, writer) = (id(&name(number)), writer(&format!("w{by}")));
-            Command::Write(Write { persistence_id, writer, epoch: None, after: None, atomic_writes: atomic_writes.into() })
+            let below_last = |by: u64| SequenceNumber((next - 1).saturating_sub(by));
+            let marks = marks.map(|(live, hidden)| {
+                Box::new(DeleteMarks { deleted_to: below_last(live), removed_to: below_last(live + hidden) })
+            });
+            Command::Write(Write { persistence_id, writer, epoch: None, after: None, atomic_writes: atomic_writes.into(), marks })
         }
         Proposal::Claim { name: number, writer: by } => {
             let persistence_id = id(&name(number));

@@ -22,6 +22,7 @@ async fn import(harness: &mut Harness, times: impl Iterator<Item = i64>) {
                 epoch: None,
                 after: None,
                 atomic_writes,
+                marks: None,
             })])
             .await;
     }

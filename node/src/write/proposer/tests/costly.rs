@@ -15,6 +15,7 @@ fn write(number: u64, atomic_writes: u64, events: u64, tags: usize) -> Item {
         epoch: None,
         after: None,
         atomic_writes: (0..atomic_writes).map(|index| atomic_write(index).expect("valid")).collect(),
+        marks: None,
     });
     Item { ticket: Ticket::of_one_outcome(number), bytes: command.encoded_len(), command }
 }

@@ -98,6 +98,7 @@ pub async fn import_file(arguments: &ImportArguments, options: &GlobalOptions) -
     let settings = ImportSettings {
         appends: arguments.append,
         stores_origins: contents.has_origins && !arguments.without_origins,
+        deleted_later: contents.deleted_later,
         requests_in_flight_max: arguments.in_flight.into(),
         ..ImportSettings::new()
     };

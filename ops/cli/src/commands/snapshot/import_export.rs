@@ -40,8 +40,7 @@ pub(super) const FORMAT: &str = r#"Each line is a snapshot, and `metadata` is op
 
 {"persistence_id":"a|1","sequence_number":100,"timestamp":1388326658000,"payload":{"serializer_id":4202,"manifest":"state#1","base64":"eyJjZW50cyI6NX0="}}
 
-Do not start actors or readers until the import succeeds. It is safe to repeat,
-but restores snapshots that were deleted since.
+The import is safe to repeat, but restores snapshots that were deleted since.
 See ops/docs/import-export.md."#;
 
 /// Journals whose small snapshots an export loads concurrently.
@@ -306,7 +305,7 @@ impl InputText {
 
 #[cfg(test)]
 mod tests {
-    use cairn_client::memory::MemoryCairn;
+    use cairn_client::memory::{Fault, MemoryCairn};
     use cairn_machine::Payload;
 
     use super::*;
@@ -391,6 +390,16 @@ mod tests {
                 assert_eq!((known.highest.0, known.removed_to.0), expected, "{name}");
             }
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn emptied_journal_shows_no_event_even_if_the_import_stops_after_one_command() {
+        let (cluster, mut faults) = (MemoryCairn::new(), [Fault::LoseAnswer].into_iter());
+        cluster.inject(move |_| faults.next().unwrap_or(Fault::LoseRequest));
+        let cairn = cluster.client();
+        imported(r#"{"persistence_id":"a","deleted_to":3}"#, &cairn, false).await.expect_err("the cluster stops responding");
+        let known = cairn.journal("a").expect("a valid id").highest().await.expect("is read");
+        assert_eq!((known.highest.0, known.removed_to.0), (3, 3));
     }
 
     #[tokio::test]

@@ -50,6 +50,7 @@ fn batch() -> Batch {
                 epoch,
                 after: Some(SequenceNumber(299)),
                 atomic_writes: [atomic_write()].into(),
+                marks: None,
             }),
             Command::Claim(Claim { persistence_id: name("b"), writer: writer("w"), epoch_read: WriterEpoch(u64::MAX) }),
             Command::DeleteTo(DeleteTo {
@@ -237,10 +238,19 @@ fn version_2_encoding_is_unchanged() {
     let atomic_write = AtomicWrite::with_origins(&events, &origins, &mut Bodies::default()).expect("is valid");
     assert_eq!(atomic_write.origins(), Ok(origins.to_vec()));
     let persistence_id = PersistenceId::new("a").expect("not blank");
-    let write =
-        Write { persistence_id, writer: WriterId::default(), epoch: None, after: None, atomic_writes: [atomic_write].into() };
-    let import = Batch { moment: Timestamp(7), commands: vec![Command::Write(write)] };
+    let write = Write {
+        persistence_id,
+        writer: WriterId::default(),
+        epoch: None,
+        after: None,
+        atomic_writes: [atomic_write].into(),
+        marks: None,
+    };
+    let import = Batch { moment: Timestamp(7), commands: vec![Command::Write(write.clone())] };
     check("format-v2/import", &import, &import.encode(), Batch::decode);
+    let marks = Some(Box::new(DeleteMarks { deleted_to: SequenceNumber(2), removed_to: SequenceNumber(1) }));
+    let import = Batch { commands: vec![Command::Write(Write { marks, ..write })], ..import };
+    check("format-v2/import-with-marks", &import, &import.encode(), Batch::decode);
     let state = ShardState { version: 2, ..shard_state() };
     check("format-v2/shard-state", &state, &encoded(&state, ShardState::encode), ShardState::decode);
 }

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use cairn_machine::{
-    AbortUpload, AtomicWrite, Claim, Command, Criteria, DeleteSnapshot, DeleteSnapshots, DeleteTo, Payload, PersistenceId,
-    SaveId, SaveNumber, SaveSnapshot, SequenceNumber, SnapshotChunk, SnapshotData, Write, WriterEpoch, WriterId,
+    AbortUpload, AtomicWrite, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, Payload,
+    PersistenceId, SaveId, SaveNumber, SaveSnapshot, SequenceNumber, SnapshotChunk, SnapshotData, Write, WriterEpoch, WriterId,
 };
 use proptest::prelude::*;
 
@@ -104,7 +104,13 @@ impl Step {
             next = events.last().expect("at least one").sequence_number.0 + 1;
             atomic_writes.push(atomic(&events));
         }
-        Command::Write(Write { persistence_id: self.journal(), writer, epoch, after, atomic_writes: atomic_writes.into() })
+        // The marks fall before, inside and beyond the new events.
+        let marks = (self.kind < 6).then(|| {
+            let deleted_to = SequenceNumber((next + 2).saturating_sub(u64::from(self.moment % 8)));
+            let removed_to = SequenceNumber(deleted_to.0.saturating_sub([0, 1, 2, u64::MAX][usize::from(self.kind % 4)]));
+            Box::new(DeleteMarks { deleted_to, removed_to })
+        });
+        Command::Write(Write { persistence_id: self.journal(), writer, epoch, after, atomic_writes: atomic_writes.into(), marks })
     }
 
     fn claim(&self, model: &Model) -> Command {

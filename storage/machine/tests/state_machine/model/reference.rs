@@ -233,6 +233,10 @@ impl Model {
         }
         let highest = SequenceNumber(journal.highest());
         if stored_one {
+            if let Some(marks) = &write.marks {
+                journal.deletions.extend([(marks.deleted_to.0.min(highest.0), false), (marks.removed_to.0.min(highest.0), true)]);
+                kinds.push("stored with marks");
+            }
             self.journals.insert(name.to_owned(), journal);
         }
         (Reply::Write(Written { highest, check: check.map(Box::new), outcomes: outcomes.into() }), kinds)
