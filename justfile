@@ -48,8 +48,8 @@ features *arguments:
 
 # Run the JVM tests that need PostgreSQL or an optimized binary: JournalPerfSpec, the migration and the comparison with JDBC.
 jvm-manual:
-    cargo build --release
-    mvn -f client/jvm -pl pekko -am test -Dgroups=manual -DexcludedGroups= -Dcairn.binary=target/release/cairn
+    cargo build --profile dist
+    mvn -f client/jvm -pl pekko -am test -Dgroups=manual -DexcludedGroups= -Dcairn.binary=target/dist/cairn
 
 # Run the Pekko plugin's tests on older versions of Pekko.
 jvm-versions:

@@ -1,5 +1,7 @@
 package cairn.client;
 
+import cairn.api.v1.Node;
+import cairn.api.v1.StatusResponse;
 import cairn.shaded.io.grpc.Metadata;
 import cairn.shaded.io.netty.channel.EventLoop;
 import java.lang.System.Logger.Level;
@@ -117,11 +119,20 @@ final class Endpoints {
 
   /**
    * Binds all later calls to the first cluster that responds, because another one may reuse an
-   * address.
+   * address. If one node leads the whole cluster, they go to it, which saves the forwarding.
    */
-  void pin(String clusterId) {
-    if (!isPinned()) {
-      this.clusterId = clusterId;
+  void pin(StatusResponse status) {
+    if (isPinned()) {
+      return;
+    }
+    clusterId = status.getClusterId();
+    for (Node node : status.getNodesList()) {
+      int index = settings.endpoints().indexOf(node.getClientAddress());
+      if (index >= 0
+          && status.getShardStatesList().stream()
+              .allMatch(shard -> shard.getLeader() == node.getNodeId())) {
+        current = index;
+      }
     }
   }
 

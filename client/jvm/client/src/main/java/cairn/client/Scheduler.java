@@ -136,7 +136,7 @@ final class Scheduler {
     status(
         attempt,
         status -> {
-          endpoints.pin(status.getClusterId());
+          endpoints.pin(status);
           body.accept(attempt);
         });
   }

@@ -30,6 +30,22 @@ class AddressTest {
   }
 
   @Test
+  void clientMovesToTheOnlyLeaderIfThatIsAnEndpoint() throws IOException {
+    try (ScriptedNode leader = new ScriptedNode();
+        ScriptedNode follower = new ScriptedNode()) {
+      leader.leader = follower.leader = leader.endpoint();
+      ClientSettings settings = ClientSettings.of(List.of(leader.endpoint(), follower.endpoint()));
+      // Each client starts with a random endpoint.
+      for (int round = 0; round < 10; round++) {
+        try (CairnClient client = CairnClient.create(settings)) {
+          await(client.status());
+          assertEquals(leader.port(), await(client.status()).getNodeId());
+        }
+      }
+    }
+  }
+
+  @Test
   void unknownHostIsNamed() {
     ClientSettings settings = ClientSettings.of(List.of("cairn_2:7101"));
     try (CairnClient client = CairnClient.create(settings.withTimeout(Duration.ofSeconds(1)))) {

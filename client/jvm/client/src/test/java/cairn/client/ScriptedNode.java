@@ -8,6 +8,7 @@ import cairn.api.v1.PipelineResponse;
 import cairn.api.v1.PipelineResponse.Response;
 import cairn.api.v1.ReadRequest;
 import cairn.api.v1.ReadResponse;
+import cairn.api.v1.Shard;
 import cairn.api.v1.ShortAnswer;
 import cairn.api.v1.StatusRequest;
 import cairn.api.v1.StatusResponse;
@@ -43,6 +44,9 @@ final class ScriptedNode implements AutoCloseable {
   volatile ShortAnswer inline = ShortAnswer.getDefaultInstance();
 
   volatile boolean hasJoined = true;
+
+  /** The address of the leader in its status, whose node id is its own port. */
+  volatile String leader = "";
 
   private final Server server;
 
@@ -90,7 +94,12 @@ final class ScriptedNode implements AutoCloseable {
       responses.onNext(
           StatusResponse.newBuilder()
               .setClusterId("scripted")
-              .addAllNodes(hasJoined ? List.of(Node.getDefaultInstance()) : List.of())
+              .setNodeId(port())
+              .addShardStates(Shard.newBuilder().setLeader(1))
+              .addAllNodes(
+                  hasJoined
+                      ? List.of(Node.newBuilder().setNodeId(1).setClientAddress(leader).build())
+                      : List.of())
               .build());
       responses.onCompleted();
     }

@@ -46,9 +46,14 @@ public final class TestCluster implements AutoCloseable {
 
   /** Starts a new cluster with two shards, and waits until it is ready. */
   public static TestCluster start() {
+    return start(2);
+  }
+
+  /** Starts a new cluster, and waits until it is ready. */
+  public static TestCluster start(int shards) {
     try {
       Path dir = Files.createTempDirectory("cairn-jvm-");
-      TestCluster cluster = new TestCluster(dir, layOut(dir));
+      TestCluster cluster = new TestCluster(dir, layOut(dir, shards));
       cluster.restartStoppedNodes();
       return cluster;
     } catch (IOException error) {
@@ -60,9 +65,9 @@ public final class TestCluster implements AutoCloseable {
    * Lets {@code cairn dev} write the settings. It would restart killed nodes, so it does not run
    * them.
    */
-  private static List<String> layOut(Path dir) throws IOException {
+  private static List<String> layOut(Path dir, int shards) throws IOException {
     Process dev =
-        command("dev", "--shards", "2", "--free-ports", "--dir", dir.toString())
+        command("dev", "--shards", String.valueOf(shards), "--free-ports", "--dir", dir.toString())
             .redirectError(Redirect.INHERIT)
             .start();
     try (BufferedReader output = dev.inputReader()) {

@@ -30,7 +30,10 @@ import org.junit.jupiter.api.Timeout;
 class ComparisonTest {
   private static final int ACTORS = 1000;
   private static final int EVENTS_PER_ACTOR = 100;
-  private static final int WARM_UP_ROUNDS = 3;
+
+  /** On two cores, the JIT compiler takes a large part of the CPU time for this long. */
+  private static final int WARM_UP_ROUNDS = 8;
+
   private static final int ROUNDS = 5;
   private static final String EVENT = "x".repeat(256);
 
@@ -75,7 +78,7 @@ class ComparisonTest {
   @Test
   @Timeout(900)
   void persistAndRecover() throws IOException {
-    try (TestCluster cluster = TestCluster.start();
+    try (TestCluster cluster = TestCluster.start(1);
         Postgres postgres = new Postgres(2)) {
       Config config = Fixture.config(cluster);
       List<ActorTestKit> kits =
