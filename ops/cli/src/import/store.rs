@@ -88,7 +88,7 @@ impl<'a> Store<'a> {
             let mut counts = counts.into_iter();
             for (ImportedWrite { write, .. }, reply) in requests.iter().zip(&replies) {
                 self.run.observer.acknowledged(write, reply);
-                for (outcome, count) in reply.outcomes.iter().zip(&mut counts) {
+                for ((outcome, sent), count) in reply.outcomes.iter().zip(&write.atomic_writes).zip(&mut counts) {
                     if let WriteOutcome::Stored { position, .. } = *outcome {
                         let totals = &mut *self.run.totals.borrow_mut();
                         totals.stored += count;
@@ -97,7 +97,8 @@ impl<'a> Store<'a> {
                     }
                     // A placeholder of this batch removed the write, so the retry of the batch did not recognize it.
                     let removes = |other: &ImportedWrite| {
-                        other.marks.removed_to.0 > 0 && other.write.persistence_id == write.persistence_id
+                        sent[0].sequence_number <= other.marks.removed_to
+                            && other.write.persistence_id == write.persistence_id
                     };
                     if *outcome == WriteOutcome::Refused(Refusal::Forgotten) && requests.iter().any(removes) {
                         self.run.totals.borrow_mut().stored += count;
