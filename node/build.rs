@@ -2,7 +2,7 @@
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto/cairn/peer");
-    let files = ["forwarding", "backup", "discovery"].map(|name| format!("cairn/peer/v1/{name}.proto"));
+    let files = ["forwarding", "backup", "discovery", "consumers"].map(|name| format!("cairn/peer/v1/{name}.proto"));
     let mut descriptors = protox::compile(files, ["proto"])?;
     for file in descriptors.file.iter_mut().filter(|file| file.package() == "cairn.v1") {
         file.service.clear();

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["common", "journal", "snapshot", "streams", "cluster", "addresses", "erasure", "backup"]
+    let files = ["common", "journal", "snapshot", "streams", "cluster", "addresses", "erasure", "backup", "consumers"]
         .map(|name| format!("cairn/v1/{name}.proto"));
     for file in &files {
         println!("cargo:rerun-if-changed=proto/{file}");

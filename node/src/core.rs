@@ -1,6 +1,7 @@
 //! State shared by all services of a node: its shards and limits, and the path by which reads reach a shard.
 
 pub(crate) mod components;
+pub(crate) mod coordinators;
 pub(crate) mod dispatch;
 pub(crate) mod log_holds;
 pub(crate) mod purge;
@@ -74,6 +75,7 @@ pub(crate) struct Core {
     pub metrics: Metrics,
     pub backup_holds: Holds,
     pub purges: Purges,
+    pub coordinators: coordinators::Mailbox,
     pub disk: watch::Receiver<DiskState>,
     pub peer_health: PeerHealth,
     pub readiness: watch::Receiver<Vec<NotReady>>,

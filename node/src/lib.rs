@@ -12,6 +12,7 @@
 mod access;
 mod backup;
 mod console;
+mod consume;
 mod core;
 mod data_dir;
 mod error;

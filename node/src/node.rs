@@ -446,7 +446,9 @@ async fn start(
             stop.clone(),
         )))
     };
+    let (coordinators, group_requests) = tokio::sync::mpsc::unbounded_channel();
     let core = Arc::new(Core {
+        coordinators,
         shards: startup::shards(&groups, &settings, &clock, &metrics, &resources, relay, &components.wrap_backup),
         backup_holds: Holds::new(groups.all(), &settings.backup),
         limits: Limits::new(&settings, &metrics),
@@ -483,6 +485,7 @@ async fn start(
         failed: &resources.failed,
     };
     background.spawn(&resources);
+    resources.spawn(Box::pin(crate::consume::supervise(Arc::clone(&core), group_requests)));
     if discovers {
         resources.spawn(Box::pin(Joining { core: Arc::clone(&core), components: components.clone(), dir, connector }.run()));
     }

@@ -20,6 +20,7 @@ use crate::write::outcome::Outcome;
 
 mod backup;
 mod cluster;
+mod consumers;
 pub(crate) mod forwarding;
 mod journal;
 mod pipeline;

@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
-use cairn_machine::{Batch, Position, Reply, SaveId, ShardId, ShardState, Timestamp};
+use cairn_machine::{Batch, PersistenceId, Position, Reply, SaveId, ShardId, ShardState, Timestamp};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 
@@ -276,6 +276,18 @@ impl ShardStore {
     #[must_use]
     pub fn supported_version(&self) -> u16 {
         self.inner.settings.state_machine.version()
+    }
+
+    /// A record, as of the applied state.
+    #[must_use]
+    pub fn record(&self, key: &PersistenceId) -> Option<Bytes> {
+        self.inner.state().shard().records.get(key).cloned()
+    }
+
+    /// The keys of all records, in order.
+    #[must_use]
+    pub fn record_keys(&self) -> Vec<PersistenceId> {
+        self.inner.state().shard().records.keys().cloned().collect()
     }
 
     /// Whether the applied state would accept the first chunk of a snapshot upload at `moment`. See [`ShardState::accepts_upload`].

@@ -11,5 +11,5 @@ pub(crate) mod pipeline;
 pub(crate) mod raw_write;
 pub(crate) mod replay_response;
 pub(crate) mod shard_response;
-pub(crate) mod stored_event;
+pub mod stored_event;
 pub(crate) mod write_response;

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use cairn_api::v1::{Applied, Failure, Reason, Retry};
+use cairn_api::v1::{Applied, Failure, Retry};
 use cairn_machine::{Command, PersistenceId};
 use cairn_storage::StoreError;
 use cairn_storage::store::PositionsPage;
@@ -13,6 +13,9 @@ use super::policy::{Access, Principal, Role};
 use super::prefixes::Prefixes;
 use super::rules::Need;
 use crate::error::rpc_error;
+
+/// Replaces a persistence id that the caller may not read.
+pub(crate) const HIDDEN_ID: &str = "(hidden)";
 
 /// Allows everything on a node without access control.
 #[derive(Clone)]
@@ -101,6 +104,27 @@ impl Caller {
         Ok(Visible { prefixes, is_restricted: !readable.contains("") })
     }
 
+    /// Checks that the caller may know of a consumer group, before it is looked up.
+    pub(crate) fn authorize_group_name(&self, name: &PersistenceId) -> Result<(), Failure> {
+        self.check_read(name.as_str(), "has no `read` grant for the name of this consumer group")
+    }
+
+    /// Authorizes a member of a consumer group. It must be allowed every event, because no other member gets its share.
+    pub(crate) fn authorize_group(&self, name: &PersistenceId, prefix: &str) -> Result<(), Failure> {
+        self.check_read(prefix, "has no `read` grant for every persistence id of this consumer group")?;
+        self.0.iter().for_each(|call| call.hold(Access::Read, Prefixes::new([name.as_str(), prefix])));
+        Ok(())
+    }
+
+    fn check_read(&self, prefix: &str, lack: &str) -> Result<(), Failure> {
+        let Some(call) = &self.0 else { return Ok(()) };
+        let principal = call.principal()?;
+        if principal.prefixes(Access::Read).contains(prefix) {
+            return Ok(());
+        }
+        Err(call.gate.denied(&principal, call.uri.path(), lack, Some(prefix)))
+    }
+
     /// The current grants, for a call that is about many journals. An error must end the call.
     pub(crate) fn grants(&self) -> Result<Grants<'_>, Failure> {
         let Some(call) = &self.0 else { return Ok(Grants(None)) };
@@ -153,6 +177,10 @@ impl Grants<'_> {
         self.0.as_ref().is_none_or(|(_, principal)| principal.has_role(Role::Monitor))
     }
 
+    pub(crate) fn may_administer(&self) -> bool {
+        self.0.as_ref().is_none_or(|(_, principal)| principal.has_role(Role::Admin))
+    }
+
     /// Whether a response may show this id. Unlike a failed check, `false` is not a denial.
     pub(crate) fn may_see(&self, id: &str) -> bool {
         self.0.as_ref().is_none_or(|(_, principal)| principal.prefixes(Access::Read).contains(id))
@@ -170,6 +198,11 @@ impl Visible {
     /// Every journal that starts with `prefix`.
     pub(crate) fn all_with(prefix: &str) -> Self {
         Self { prefixes: Prefixes::new([prefix]), is_restricted: false }
+    }
+
+    /// For a caller that gets only positions.
+    pub(crate) fn none() -> Self {
+        Self { prefixes: Prefixes::default(), is_restricted: true }
     }
 
     pub(crate) fn is_restricted(&self) -> bool {
@@ -206,9 +239,7 @@ impl Visible {
     /// Maps an error of a read across journals. A description of damage may name any of them.
     pub(crate) fn failure(&self, error: &StoreError) -> Failure {
         match error {
-            StoreError::Corrupt { .. } if self.is_restricted => {
-                Failure::new(Reason::Damaged, "stored data is corrupt; the node's log has the details")
-            }
+            StoreError::Corrupt { .. } if self.is_restricted => rpc_error::hidden_corruption(),
             error => rpc_error::from_store_error(error),
         }
     }

@@ -46,6 +46,7 @@ impl Access {
             Command::Write(_) | Command::Claim(_) => Self::Write,
             Command::SnapshotChunk(_) | Command::AbortUpload(_) | Command::SaveSnapshot(_) => Self::Write,
             Command::DeleteTo(_) | Command::DeleteSnapshot(_) | Command::DeleteSnapshots(_) => Self::Delete,
+            Command::PutRecord(_) => unreachable!("no request of a client is converted to it"),
         }
     }
 

@@ -54,8 +54,8 @@ struct Gate<'a> {
 }
 
 impl Gate<'_> {
-    /// Checks that a command is within its limits and that the disk and the shard have space for it. Deletions and claims need
-    /// almost none and are how a full disk is freed, so they are always allowed.
+    /// Checks that a command is within its limits and that the disk and the shard have space for it. Deletions, claims and records
+    /// need almost none and are how a full disk is freed, so they are always allowed.
     fn check_command(&self, command: &Command) -> Result<(), Failure> {
         // A committed command must be applied, so limits are enforced here and never later.
         command.check()?;
@@ -73,7 +73,8 @@ impl Gate<'_> {
             | Command::AbortUpload(_)
             | Command::DeleteTo(_)
             | Command::DeleteSnapshot(_)
-            | Command::DeleteSnapshots(_) => false,
+            | Command::DeleteSnapshots(_)
+            | Command::PutRecord(_) => false,
         };
         if grows && let Some(failure) = &self.no_space {
             return Err(failure.clone());

@@ -64,6 +64,11 @@ pub(crate) fn from_store_error(error: &StoreError) -> Failure {
     }
 }
 
+/// Corruption, for a caller that may not see which journal has it.
+pub(crate) fn hidden_corruption() -> Failure {
+    Failure::new(Reason::Damaged, "stored data is corrupt; the node's log has the details")
+}
+
 /// Maps tonic's own rejection of an oversized, truncated or malformed request, which has no failure details. Returns `None` for
 /// other statuses, such as a broken connection.
 pub(crate) fn from_decode_status(status: &Status) -> Option<Failure> {

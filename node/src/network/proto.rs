@@ -15,3 +15,7 @@ impl ServiceMessage for DiscoverRequest {}
 impl ServiceMessage for DiscoverResponse {}
 impl ServiceMessage for JoinRequest {}
 impl ServiceMessage for JoinResponse {}
+impl ServiceMessage for MemberRequest {}
+impl ServiceMessage for EncodedBatch {}
+impl ServiceMessage for GroupRequest {}
+impl ServiceMessage for GroupResponse {}

@@ -73,7 +73,7 @@ pub(crate) async fn open(
 }
 
 /// The last position of each shard that this cluster shares with `ancestor`. `None` if it was not restored from that cluster.
-async fn forks_from(core: &Core, ancestor: Uuid, deadline: Instant) -> Result<Option<Vec<Position>>, Failure> {
+pub(crate) async fn forks_from(core: &Core, ancestor: Uuid, deadline: Instant) -> Result<Option<Vec<Position>>, Failure> {
     let mut forks = Vec::with_capacity(core.shards.len());
     for shard in &core.shards {
         // A joining node learns the ancestors from the shard's first checkpoint.
@@ -224,6 +224,6 @@ impl Subscriber<'_> {
 }
 
 /// Waits until a shard has an event after `position`.
-async fn moved(shard: &Shard, position: Position) -> Result<(), Failure> {
+pub(crate) async fn moved(shard: &Shard, position: Position) -> Result<(), Failure> {
     shard.store().newest_position().wait_for(|newest| *newest > position).await.map(drop).map_err(|_| rpc_error::stopping())
 }

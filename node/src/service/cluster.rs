@@ -13,12 +13,10 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Response, Status};
 
 use super::{caller, respond};
+use crate::access::HIDDEN_ID;
 use crate::core::Core;
 use crate::core::status::{member, nodes, status};
 use crate::membership::changes::Changes;
-
-/// Replaces a persistence id that the caller may not read.
-const HIDDEN_ID: &str = "(hidden)";
 
 #[derive(Clone)]
 pub(crate) struct ClusterService {

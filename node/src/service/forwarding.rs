@@ -4,22 +4,28 @@ use std::collections::{BTreeMap, VecDeque};
 use std::str::FromStr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use cairn_api::v1::{Failure, PurgeRequest, PurgeResponse, Reason, StatusRequest, StatusResponse};
+use cairn_api::v1::consume_request::Kind;
+use cairn_api::v1::{ConsumeRequest, Failure, PurgeRequest, PurgeResponse, Reason, StatusRequest, StatusResponse};
 use cairn_machine::{Batch, NodeId, ShardId};
 use cairn_raft::PeerService;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::cluster::purge_here;
+use crate::consume::groups;
 use crate::core::CoreSlot;
 use crate::core::dispatch::{self, OUTCOMES_MAX};
 use crate::core::{Core, Shard, status};
 use crate::error::rpc_error;
 use crate::network::proto::forwarding_server::{Forwarding, ForwardingServer};
-use crate::network::proto::{CommandResponse, ForwardRequest, ForwardResponse, Timings};
+use crate::network::proto::{
+    CommandResponse, EncodedBatch, ForwardRequest, ForwardResponse, GroupRequest, GroupResponse, MemberRequest, Timings,
+};
 use crate::write::forwarding::{MESSAGE_BYTES_MAX, SHARD_METADATA, TERM_METADATA};
 use crate::write::outcome::Outcome;
 use crate::write::proposer::Responses;
@@ -76,6 +82,29 @@ impl Forwarding for ForwardingService {
             Ok(stream.next().await?.map(|response| (response, stream)))
         });
         Ok(Response::new(Box::pin(responses)))
+    }
+
+    type ConsumeStream = BoxStream<'static, Result<EncodedBatch, Status>>;
+
+    async fn consume(&self, request: Request<Streaming<MemberRequest>>) -> Result<Response<Self::ConsumeStream>, Status> {
+        self.peers.caller(request.metadata())?;
+        let (core, mut requests) = (self.core()?, request.into_inner());
+        let Some(MemberRequest { request: Some(ConsumeRequest { kind: Some(Kind::Join(join)) }), prefix }) =
+            requests.message().await?
+        else {
+            return Err(Status::invalid_argument("the first message must be a join"));
+        };
+        let answers = requests.scan((), |(), request| std::future::ready(request.ok().and_then(|request| request.request)));
+        let deadline = Instant::now() + core.settings.request_deadline();
+        let batches = groups::join_here(&core, join, prefix, answers.boxed(), deadline).await?;
+        Ok(Response::new(batches.map_err(Status::from).boxed()))
+    }
+
+    async fn manage_group(&self, request: Request<GroupRequest>) -> Result<Response<GroupResponse>, Status> {
+        self.peers.caller(request.metadata())?;
+        let core = self.core()?;
+        let deadline = Instant::now() + core.settings.request_deadline();
+        Ok(Response::new(groups::manage_here(&core, request.into_inner(), deadline).await?))
     }
 
     async fn purge(&self, request: Request<PurgeRequest>) -> Result<Response<PurgeResponse>, Status> {

@@ -431,7 +431,9 @@ fn kind_of(outcome: Outcome) -> ResponseKind {
         Outcome::DeleteTo(response) => ResponseKind::DeleteTo(response),
         Outcome::Save(response) => ResponseKind::Save(response),
         Outcome::DeleteSnapshots(response) => ResponseKind::DeleteSnapshots(response),
-        Outcome::Failure(_) | Outcome::Upload(_) | Outcome::Withdraw(_) => ResponseKind::Failure(outcome.into_failure()),
+        Outcome::Failure(_) | Outcome::Upload(_) | Outcome::Withdraw(_) | Outcome::Record(_) => {
+            ResponseKind::Failure(outcome.into_failure())
+        }
     }
 }
 

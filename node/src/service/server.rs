@@ -7,6 +7,7 @@ use cairn_api::readiness::NotReady;
 use cairn_api::v1::addresses_server::AddressesServer;
 use cairn_api::v1::backup_server::BackupServer;
 use cairn_api::v1::cluster_server::ClusterServer;
+use cairn_api::v1::consumers_server::ConsumersServer;
 use cairn_api::v1::erasure_server::ErasureServer;
 use cairn_api::v1::journal_server::JournalServer;
 use cairn_api::v1::snapshots_server::SnapshotsServer;
@@ -23,6 +24,7 @@ use tower::util::MapResponseLayer;
 
 use super::backup::BackupService;
 use super::cluster::ClusterService;
+use super::consumers::ConsumersService;
 use super::journal::JournalService;
 use super::snapshots::SnapshotsService;
 use super::streams::StreamsService;
@@ -109,6 +111,7 @@ pub(crate) fn spawn(
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
         )
+        .add_service(ConsumersServer::new(ConsumersService { core: Arc::clone(&core) }))
         .add_service(BackupServer::new(BackupService { core: Arc::clone(&core) }))
         .add_service(ErasureServer::new(cluster.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(AddressesServer::new(cluster.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))

@@ -3,7 +3,7 @@
 //! Each node has its own registry, so that several nodes can share a process. Metrics use base units, and never have a
 //! persistence id as a label.
 
-use cairn_api::v1::PeerStatus;
+use cairn_api::v1::{ConsumerGroup, GroupState, PeerStatus};
 use cairn_machine::{NodeId, ShardId};
 use prometheus::core::Collector;
 use prometheus::{
@@ -17,12 +17,28 @@ const DURATION_BUCKETS: [f64; 16] =
 /// Histogram buckets for commands per entry.
 const COMMANDS_BUCKETS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0];
 
+/// The name, help text and value of a gauge of each consumer group.
+type GroupGauge = (&'static str, &'static str, fn(&ConsumerGroup) -> f64);
+
+const GROUP_GAUGES: [GroupGauge; 6] = [
+    ("cairn_consumer_lag_events", "Matching events that the group has not acknowledged.", |group| group.lag_events as f64),
+    ("cairn_consumer_lag_seconds", "Age of the group's oldest unacknowledged event.", |group| group.lag_millis as f64 / 1e3),
+    ("cairn_consumer_members", "Connected members of the group.", |group| group.members.len() as f64),
+    ("cairn_consumer_parked_ids", "Persistence ids whose events wait for an operator.", |group| group.parked.len() as f64),
+    ("cairn_consumer_stopped", "1 while the group is stopped at its limit of parked ids.", |group| {
+        f64::from(group.state() == GroupState::Stopped)
+    }),
+    ("cairn_consumer_deleted_events", "Events deleted before the group could deliver them.", |group| group.deleted_events as f64),
+];
+
 /// The metrics of one node. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Metrics {
     registry: Registry,
     shards: Vec<ShardMetrics>,
     replication_lag: GaugeVec,
+    /// In the order of [`GROUP_GAUGES`]. A group's series exist only on the node that coordinates it.
+    consumer_groups: [GaugeVec; GROUP_GAUGES.len()],
     peer_reachable: GaugeVec,
     peer_clock_offset: GaugeVec,
     /// Absent while no peer's clock is known.
@@ -101,6 +117,7 @@ impl Metrics {
             config_file_invalid: node.register(IntGaugeVec::new(invalid, &["files"])),
             shards: (0..shards).map(of_shard).collect(),
             replication_lag: node.register(GaugeVec::new(lag, &["shard", "node"])),
+            consumer_groups: GROUP_GAUGES.map(|(name, help, _)| node.gauges(name, help, &["group"])),
             peer_reachable: node.gauges("cairn_peer_reachable", "1 if the peer responds to this node's probes.", &["peer"]),
             peer_clock_offset: node.gauges("cairn_peer_clock_offset_seconds", "The peer's clock minus this node's.", &["peer"]),
             clock_skew: node.gauges("cairn_clock_skew_seconds", "This node's clock minus the median clock of the members.", &[]),
@@ -161,6 +178,13 @@ impl Metrics {
     /// Records a follower's lag as seen by the leader. `None` removes the series.
     pub(crate) fn replication_lag(&self, shard: ShardId, node_id: NodeId, entries: Option<u64>) {
         set_or_remove(&self.replication_lag, &[shard.to_string(), node_id.to_string()], entries.map(|entries| entries as f64));
+    }
+
+    /// Records the state of a consumer group. `None` removes its series.
+    pub(crate) fn consumer_group(&self, name: &str, group: Option<&ConsumerGroup>) {
+        for (gauges, (_, _, value)) in self.consumer_groups.iter().zip(GROUP_GAUGES) {
+            set_or_remove(gauges, &[name.to_owned()], group.map(value));
+        }
     }
 
     /// Records the results of probing the peers.
@@ -328,6 +352,7 @@ mod tests {
         metrics.replication_lag(ShardId(0), NodeId(2), Some(0));
         metrics.peers(&[PeerStatus { clock_offset_micros: Some(0), ..PeerStatus::default() }], Some(0));
         metrics.config_file_invalid("tls").set(0);
+        metrics.consumer_group("billing", Some(&ConsumerGroup::default()));
         metrics.disk_free(0);
         metrics.certificate_expiry(0);
         metrics.request("Journal/Write", tonic::Code::Ok);

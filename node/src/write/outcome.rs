@@ -1,9 +1,11 @@
 //! The outcome of a command in the types of the public API, whether this node or a forwarded-to leader proposed it.
 
 use cairn_api::reply::{response_of, write_response};
-use cairn_api::v1::{self, Failure};
-use cairn_machine::Reply;
+use cairn_api::v1::{self, Failure, Reason};
+use cairn_machine::limits::RECORDS_MAX;
+use cairn_machine::{RecordReply, Reply};
 
+use crate::network::proto::RecordResponse;
 pub use crate::network::proto::command_response::Outcome;
 
 impl From<Reply> for Outcome {
@@ -16,6 +18,11 @@ impl From<Reply> for Outcome {
             Reply::AbortUpload => Ok(Self::Withdraw(v1::WithdrawResponse {})),
             Reply::SaveSnapshot(reply) => response_of(reply).map(Self::Save),
             Reply::DeleteSnapshots(reply) => response_of(reply).map(Self::DeleteSnapshots),
+            Reply::PutRecord(RecordReply::Stored) => Ok(Self::Record(RecordResponse {})),
+            Reply::PutRecord(RecordReply::Changed) => Err(Failure::new(Reason::Conflict, "the record has changed")),
+            Reply::PutRecord(RecordReply::Full) => {
+                Err(Failure::new(Reason::TooMany, format!("a shard holds at most {RECORDS_MAX} consumer groups; delete one")))
+            }
         };
         outcome.unwrap_or_else(Self::Failure)
     }
@@ -36,8 +43,8 @@ impl Outcome {
 }
 
 macro_rules! responses {
-    ($($variant:ident: $response:ident),*) => {$(
-        impl TryFrom<Outcome> for v1::$response {
+    ($($variant:ident: $response:ty),*) => {$(
+        impl TryFrom<Outcome> for $response {
             type Error = Failure;
 
             fn try_from(outcome: Outcome) -> Result<Self, Failure> {
@@ -51,6 +58,6 @@ macro_rules! responses {
 }
 
 responses! {
-    Write: WriteResponse, Claim: ClaimResponse, DeleteTo: DeleteToResponse, Upload: UploadResponse, Withdraw: WithdrawResponse,
-    Save: SaveResponse, DeleteSnapshots: DeleteSnapshotsResponse
+    Write: v1::WriteResponse, Claim: v1::ClaimResponse, DeleteTo: v1::DeleteToResponse, Upload: v1::UploadResponse,
+    Withdraw: v1::WithdrawResponse, Save: v1::SaveResponse, DeleteSnapshots: v1::DeleteSnapshotsResponse, Record: RecordResponse
 }

@@ -2,6 +2,7 @@
 
 mod clients;
 mod console;
+mod consumers;
 mod leaks;
 mod revocation;
 mod table;

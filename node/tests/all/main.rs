@@ -9,6 +9,7 @@ mod candidates;
 mod client_threads;
 mod clocks;
 mod console;
+mod consumers;
 mod costly_writes;
 mod discovery;
 mod divergence;

@@ -20,6 +20,7 @@ use cairn_testkit::{
 };
 use uuid::Uuid;
 
+use crate::consumers::{self, Member};
 use crate::membership::add;
 use crate::read::streams;
 
@@ -116,6 +117,30 @@ async fn writers_of_the_old_cluster_are_fenced_with_or_without_an_epoch() {
     let cairn = client(&new).await;
     cairn.journal("a").expect("is valid").claim().await.expect("claims").append("next").await.expect("is stored");
     assert_eq!(payloads(&cairn, "a").await, [b"kept", b"next"]);
+}
+
+#[tokio::test]
+async fn consumer_group_is_rewound_with_the_events_and_skips_no_new_one() {
+    let root = tempfile::tempdir().expect("a temporary directory");
+    let dir = |name: &str| root.path().join(name);
+    let mut old = single_node_in(&dir("old")).await;
+    consumers::create(&old, v1::GroupSettings::default()).await;
+    append_to_all(&client(&old).await, "first").await;
+    Member::join(&old, 1, 0).await.take(JOURNALS.len()).await;
+    old.stop(1).await;
+    let restored = salvage(&[dir("old")], &dir("new")).await.expect("restores");
+    old.start_all().await;
+    append_to_all(&client(&old).await, "lost").await;
+    Member::join(&old, 1, 0).await.take(JOURNALS.len()).await;
+    old.stop(1).await;
+
+    let new = start(&restored).await;
+    append_to_all(&client(&new).await, "new").await;
+    let (mut member, mut highest) = (Member::join(&new, 1, 0).await, consumers::Seen::new());
+    while !JOURNALS.iter().all(|id| highest.get(*id).is_some_and(|numbers| numbers.ends_with(&[2]))) {
+        highest.extend(member.take(1).await);
+    }
+    assert_eq!(consumers::until_finished(&new).await.deleted_events, 0);
 }
 
 #[tokio::test]

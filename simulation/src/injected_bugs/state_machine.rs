@@ -112,6 +112,7 @@ fn cut_at_nul(command: &Command) -> Command {
         Command::SaveSnapshot(command) => &mut command.persistence_id,
         Command::DeleteSnapshot(command) => &mut command.persistence_id,
         Command::DeleteSnapshots(command) => &mut command.persistence_id,
+        Command::PutRecord(command) => &mut command.key,
     };
     let start = persistence_id.as_str().split('\0').next().unwrap_or_default().to_owned();
     if let Ok(start) = PersistenceId::new(start) {

@@ -6,7 +6,7 @@ use crate::codec::DecodeError;
 use crate::command::Command;
 use crate::ids::Timestamp;
 
-/// The newest state machine version that this build applies. Version 2 added imports with [origins](crate::Origin).
+/// The newest state machine version that this build applies. Version 2 added imports, and [records](crate::PutRecord).
 pub const STATE_MACHINE_VERSION: u16 = 2;
 
 /// The commands of one Raft entry.

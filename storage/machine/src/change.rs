@@ -73,6 +73,13 @@ pub enum Change {
     },
     /// Records that the log has a batch of a newer state machine version, even if all its commands are rejected.
     RaiseVersion(u16),
+    /// Sets or deletes a record.
+    PutRecord {
+        /// The record's key.
+        key: PersistenceId,
+        /// `None` deletes the record.
+        value: Option<Bytes>,
+    },
 }
 
 /// A journal's metadata: everything that the state machine knows about it without reading its events.
@@ -217,11 +224,20 @@ pub struct ShardState {
     pub chain: u128,
     /// The newest state machine version of any batch so far. Every member must support it.
     pub version: u16,
+    /// At most [`crate::limits::RECORDS_MAX`].
+    pub records: BTreeMap<PersistenceId, Bytes>,
 }
 
 impl Default for ShardState {
     fn default() -> Self {
-        Self { next_journal: JournalId(1), next_position: Position(1), uploads: BTreeMap::new(), chain: 0, version: 1 }
+        Self {
+            next_journal: JournalId(1),
+            next_position: Position(1),
+            uploads: BTreeMap::new(),
+            chain: 0,
+            version: 1,
+            records: BTreeMap::new(),
+        }
     }
 }
 
@@ -240,6 +256,9 @@ impl ShardState {
                 self.uploads.remove(save_id);
             }
             Change::RaiseVersion(version) => self.version = *version,
+            // Copied, so that it does not keep its log entry in memory.
+            Change::PutRecord { key, value: Some(value) } => _ = self.records.insert(key.clone(), Bytes::copy_from_slice(value)),
+            Change::PutRecord { key, value: None } => _ = self.records.remove(key),
             Change::Head { .. }
             | Change::PutSnapshot(_)
             | Change::DropSnapshot { .. }

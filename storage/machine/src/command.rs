@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use crate::event::{AtomicWrite, Invalid, Payload, check_metadata, check_size};
 use crate::ids::{PersistenceId, SaveId, SaveNumber, SequenceNumber, WriterEpoch, WriterId};
 use crate::limits::{
-    IMPORT_BYTES_MAX, MANIFEST_BYTES_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_CHUNKS_MAX,
+    IMPORT_BYTES_MAX, MANIFEST_BYTES_MAX, RECORD_BYTES_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_CHUNKS_MAX,
     WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX,
 };
 
@@ -29,10 +29,12 @@ pub enum Command {
     DeleteSnapshot(DeleteSnapshot),
     /// Deletes all snapshots that match the criteria.
     DeleteSnapshots(DeleteSnapshots),
+    /// Creates, replaces or deletes a record.
+    PutRecord(PutRecord),
 }
 
 impl Command {
-    /// The journal that the command applies to.
+    /// The journal that the command applies to, or the key of its record. Either selects the shard.
     #[must_use]
     pub fn persistence_id(&self) -> &PersistenceId {
         match self {
@@ -44,6 +46,7 @@ impl Command {
             Self::SaveSnapshot(save) => &save.persistence_id,
             Self::DeleteSnapshot(delete) => &delete.persistence_id,
             Self::DeleteSnapshots(delete) => &delete.persistence_id,
+            Self::PutRecord(put) => &put.key,
         }
     }
 
@@ -52,6 +55,7 @@ impl Command {
     pub fn version(&self) -> u16 {
         match self {
             Self::Write(write) if write.is_import() => 2,
+            Self::PutRecord(_) => 2,
             _ => 1,
         }
     }
@@ -81,6 +85,7 @@ impl Command {
             Self::DeleteTo(delete) => check_range(delete.to),
             Self::SnapshotChunk(chunk) => chunk.check(),
             Self::SaveSnapshot(save) => save.check(),
+            Self::PutRecord(put) => check_size("bytes of a record", put.value.as_ref().map_or(0, Bytes::len), RECORD_BYTES_MAX),
             Self::DeleteSnapshot(delete) => check_range(delete.sequence_number),
             Self::DeleteSnapshots(delete) => {
                 check_range(delete.criteria.sequence_number_min)?;
@@ -308,6 +313,30 @@ pub struct DeleteSnapshots {
     pub writer: WriterId,
     /// The writer's epoch, if it has one.
     pub epoch: Option<WriterEpoch>,
+}
+
+/// Sets a record, if it is still the one that the sender read. A record is a small value of the cluster's own, such as the progress
+/// of a consumer group. It belongs to no journal and takes no position.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PutRecord {
+    /// Independent of a journal with the same name.
+    pub key: PersistenceId,
+    /// The digest of the value that the sender read, or `None` if there was no record.
+    pub replaces: Option<[u8; 16]>,
+    /// `None` deletes the record.
+    pub value: Option<Bytes>,
+}
+
+impl PutRecord {
+    /// The command that replaces `old` by `value`.
+    #[must_use]
+    pub fn new(key: PersistenceId, old: Option<&Bytes>, value: Option<Bytes>) -> Self {
+        Self { key, replaces: old.map(record_digest), value }
+    }
+}
+
+pub(crate) fn record_digest(value: &Bytes) -> [u8; 16] {
+    xxhash_rust::xxh3::xxh3_128(value).to_le_bytes()
 }
 
 /// Snapshot selection criteria. A snapshot matches if it is within all four inclusive bounds.

@@ -11,6 +11,7 @@ mod chain;
 mod claim;
 mod delete;
 mod fencing;
+mod record;
 mod snapshot;
 mod write;
 
@@ -65,6 +66,7 @@ pub fn decide_into<V: View>(view: &V, command: &Command, moment: Timestamp, buff
         Command::SaveSnapshot(command) => snapshot::decide_save(view, command, moment),
         Command::DeleteSnapshot(command) => snapshot::decide_delete_one(view, command).map(with_upload_gc),
         Command::DeleteSnapshots(command) => snapshot::decide_delete_matching(view, command).map(with_upload_gc),
+        Command::PutRecord(command) => Ok(record::decide(view.shard(), command)),
     }
 }
 

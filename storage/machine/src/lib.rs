@@ -37,8 +37,8 @@ pub use batch::{Batch, STATE_MACHINE_VERSION};
 pub use change::{Change, Decision, FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
 pub use codec::{Bodies, BufferedSink, DecodeError, Events, Sink, TaggedEvent, decode_varint};
 pub use command::{
-    AbortUpload, AtomicWrites, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot,
-    SnapshotChunk, SnapshotData, Write,
+    AbortUpload, AtomicWrites, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, PutRecord,
+    SaveSnapshot, SnapshotChunk, SnapshotData, Write,
 };
 pub use decide::{Buffers, Store, apply_batch, decide, decide_into};
 pub use event::{AtomicWrite, Event, Invalid, Payload, ReplaySink, StoredEvent, StoredEvents, check_event, check_size};
@@ -51,7 +51,8 @@ pub use offset_filter::{FilterMismatch, OffsetFilter};
 pub use origin::{Origin, TimeRange};
 pub use prefetch::{prefetch, prefetch_at};
 pub use reply::{
-    ClaimReply, DeleteReply, DeleteSnapshotsReply, Refusal, Reply, SaveReply, TooMany, WriteOutcome, WriteReply, Written,
+    ClaimReply, DeleteReply, DeleteSnapshotsReply, RecordReply, Refusal, Reply, SaveReply, TooMany, WriteOutcome, WriteReply,
+    Written,
 };
 pub use slice::{SLICES, Slice};
 pub use view::View;

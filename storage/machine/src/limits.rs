@@ -58,6 +58,12 @@ pub const UPLOAD_IDLE_MICROS_MAX: i64 = 2 * 60 * 1_000_000;
 pub const FORMER_WRITERS_MAX: usize = 16;
 /// Number of snapshot saves remembered per journal, for deduplication.
 pub const RECENT_SAVES_MAX: usize = 16;
+/// Maximum number of records per shard.
+pub const RECORDS_MAX: usize = 128;
+
+/// Maximum size of a record. All of a shard's are in memory, and in one row of its state store.
+pub const RECORD_BYTES_MAX: usize = 32 * 1024;
+
 /// Maximum number of shards in a cluster. The shard count must be a power of two.
 pub const SHARDS_MAX: u16 = 64;
 

@@ -312,7 +312,7 @@ impl Store for MemoryStore {
                     self.chunks.remove(&(journal, save_id, index));
                 }
             }
-            Change::PutUpload { .. } | Change::DropUpload { .. } | Change::RaiseVersion(_) => {}
+            Change::PutUpload { .. } | Change::DropUpload { .. } | Change::RaiseVersion(_) | Change::PutRecord { .. } => {}
         }
         Ok(())
     }

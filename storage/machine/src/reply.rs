@@ -25,6 +25,19 @@ pub enum Reply {
     SaveSnapshot(Result<SaveReply, Refusal>),
     /// The reply to either kind of snapshot deletion.
     DeleteSnapshots(Result<DeleteSnapshotsReply, Refusal>),
+    /// The reply to a change of a record.
+    PutRecord(RecordReply),
+}
+
+/// The result of a change of a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordReply {
+    /// The record has the new value, by this attempt or an earlier command.
+    Stored,
+    /// Rejected: the record is not the one that the sender read.
+    Changed,
+    /// Rejected: the shard has no room for another record.
+    Full,
 }
 
 /// A [`WriteReply`] as the state machine builds it. Nearly always there is one outcome, which needs no allocation.

@@ -288,7 +288,11 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: Vec<G
         }
         match command {
             Command::Write(write) => want_writes(state, head, write, &mut want),
-            Command::Claim(_) | Command::DeleteTo(_) | Command::SnapshotChunk(_) | Command::AbortUpload(_) => {}
+            Command::Claim(_)
+            | Command::DeleteTo(_)
+            | Command::SnapshotChunk(_)
+            | Command::AbortUpload(_)
+            | Command::PutRecord(_) => {}
             _ if head.snapshots == 0 => {
                 plan.without_snapshots.insert(head.journal);
             }
@@ -514,7 +518,7 @@ impl Store for ApplyView<'_> {
             Change::PutChunk { journal, save_id, index, bytes } => active.put_chunk(journal, save_id, index, bytes),
             Change::DropChunks { journal, save_id, chunks } => active.drop_chunks(journal, save_id, chunks),
             // These are part of the shard state, which is written as a whole.
-            Change::PutUpload { .. } | Change::DropUpload { .. } | Change::RaiseVersion(_) => {}
+            Change::PutUpload { .. } | Change::DropUpload { .. } | Change::RaiseVersion(_) | Change::PutRecord { .. } => {}
         }
         Ok(())
     }

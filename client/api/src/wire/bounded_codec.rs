@@ -122,6 +122,8 @@ as_generated! {
     TransferLeaderRequest, UploadRequest, UploadResponse, WithdrawRequest, WithdrawResponse, WriteResponse,
     ReadRequest, ReadResponse, SaveSnapshotRequest, SubscribeRequest, SubscribeResponse, OffsetAtRequest, OffsetAtResponse,
     BaseRequest, BaseResponse, EntriesRequest, EntriesResponse, MarkRequest, MarkResponse, ShardPoint,
+    ConsumeRequest, ConsumeResponse, CreateGroupRequest, CreateGroupResponse, DeleteGroupRequest, GroupChanged, ListGroupsRequest,
+    ListGroupsResponse, RetryParkedRequest, RetryParkedResponse, SeekGroupRequest, SkipEventRequest,
 }
 
 /// A protobuf codec that enforces [`MESSAGE_ELEMENTS_BYTES_MAX`] before decoding.

@@ -65,6 +65,14 @@ const WRITER: u32 = 4;
 const WRITE_FIRST: u32 = 5;
 const DELETED: u32 = 6;
 
+/// Encodes a `cairn.v1.StoredEvent` into a buffer of its own.
+#[must_use]
+pub fn encode(stored: &Stored) -> Bytes {
+    let mut bytes = Vec::with_capacity(stored_len(stored));
+    put_stored(&mut bytes, stored);
+    bytes.into()
+}
+
 /// Encodes the fields of a stored event.
 pub(crate) fn put_stored(out: &mut impl Sink, stored: &Stored) {
     put_length(out, EVENT, event_len(&stored.event));

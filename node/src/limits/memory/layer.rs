@@ -16,7 +16,7 @@ use super::response::{self, Start};
 use super::{Account, ConnectionInfo, Requests, ResponseStream};
 
 /// The methods whose handlers read their own [requests](requests_of).
-const CLIENT_STREAMS: [&str; 2] = ["/cairn.v1.Journal/Pipeline", "/cairn.v1.Streams/SaveSnapshot"];
+const CLIENT_STREAMS: [&str; 3] = ["/cairn.v1.Journal/Pipeline", "/cairn.v1.Streams/SaveSnapshot", "/cairn.v1.Consumers/Consume"];
 /// Reflection streams its requests too. They are left to tonic, with a small size limit.
 const REFLECTION_PREFIX: &str = "/grpc.reflection.";
 

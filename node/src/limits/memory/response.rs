@@ -33,6 +33,11 @@ impl<T> ResponseStream<T> {
         Self { start: Box::new(start), message: PhantomData }
     }
 
+    /// The same bytes as a stream of another message type, which must have the same wire format.
+    pub(crate) fn with_same_encoding<U>(self) -> ResponseStream<U> {
+        ResponseStream { start: self.start, message: PhantomData }
+    }
+
     /// Starts the stream and decodes it again, for a reader inside the node.
     pub(crate) fn read_with(self, account: Account) -> impl futures::Stream<Item = Result<T, Status>> + Unpin
     where

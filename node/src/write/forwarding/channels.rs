@@ -1,17 +1,21 @@
 //! Forwarding connections: one per peer, apart from Raft's, so that client traffic never delays a heartbeat or an append.
 
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use cairn_api::v1::{Failure, PurgeRequest, PurgeResponse, Reason, StatusRequest, StatusResponse};
 use cairn_raft::{NodeInfo, PeerConnector, Peers};
+use futures::stream::BoxStream;
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::MESSAGE_BYTES_MAX;
-use crate::network::proto::Timings;
 use crate::network::proto::forwarding_client::ForwardingClient;
+use crate::network::proto::{EncodedBatch, GroupRequest, GroupResponse, MemberRequest, Timings};
 
 /// Timeout for connecting and receiving the response headers.
 const OPEN_MAX: Duration = Duration::from_secs(2);
@@ -47,6 +51,23 @@ impl Channels {
         let progress = self.call(node, request, |mut client, request| async move { client.purge(request).await }).await;
         progress
             .map_err(|status| Failure::new(Reason::Unavailable, format!("peer port {}: {}", node.peer_address, status.message())))
+    }
+
+    /// Sends a request to the coordinator of a consumer group.
+    pub(crate) async fn manage_group(&self, node: &NodeInfo, request: GroupRequest) -> Result<GroupResponse, Failure> {
+        let response = self.call(node, request, |mut client, request| async move { client.manage_group(request).await }).await;
+        response.map_err(|status| from_coordinator(&status, Reason::Unknown))
+    }
+
+    /// Relays a member of a consumer group to its coordinator.
+    pub(crate) async fn consume(
+        &self,
+        node: &NodeInfo,
+        requests: BoxStream<'static, MemberRequest>,
+    ) -> Result<BoxStream<'static, Result<EncodedBatch, Failure>>, Failure> {
+        let failed = |status| from_coordinator(&status, Reason::Unavailable);
+        let open = |mut client: ForwardingClient<Channel>, request| async move { client.consume(request).await }.boxed();
+        Ok(self.call(node, MemberRequests(requests), open).await.map_err(failed)?.map_err(failed).boxed())
     }
 
     /// Starts an RPC of the forwarding service.
@@ -90,6 +111,23 @@ impl Channels {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Channel>> {
         self.channels.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// A named type, because the compiler cannot prove that a call with a trait object as its stream is `Send`.
+struct MemberRequests(BoxStream<'static, MemberRequest>);
+
+impl Stream for MemberRequests {
+    type Item = MemberRequest;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<MemberRequest>> {
+        self.0.poll_next_unpin(context)
+    }
+}
+
+/// The coordinator's own failure, or else one with `reason`.
+fn from_coordinator(status: &Status, reason: Reason) -> Failure {
+    let lost = || Failure::new(reason, format!("no response from the group's coordinator: {}", status.message()));
+    Failure::from_status(status).unwrap_or_else(lost)
 }
 
 #[cfg(test)]

@@ -57,7 +57,8 @@ pub(super) fn of(item: &Item, target: &dyn Target) -> usize {
             | Command::SnapshotChunk(_)
             | Command::AbortUpload(_)
             | Command::SaveSnapshot(_)
-            | Command::DeleteSnapshot(_) => 0,
+            | Command::DeleteSnapshot(_)
+            | Command::PutRecord(_) => 0,
         }
 }
 

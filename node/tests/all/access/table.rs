@@ -27,6 +27,7 @@ const PRINCIPALS: &[(&str, &str)] = &[
 ];
 
 const PIPELINE: &str = "cairn.v1.Journal/Pipeline";
+const GROUP: &str = "app|group";
 
 #[derive(Clone, Copy)]
 enum Allowed {
@@ -73,6 +74,7 @@ fn table(id: &str) -> Vec<Row> {
     let list_services = Some(tonic_reflection::pb::v1::server_reflection_request::MessageRequest::ListServices(String::new()));
     let reflection = tonic_reflection::pb::v1::ServerReflectionRequest { host: String::new(), message_request: list_services };
     let subscribe = |prefix: &str| v1::SubscribeRequest { persistence_id_prefix: prefix.into(), ..Default::default() };
+    let join = v1::consume_request::Join { group: GROUP.into(), ..Default::default() };
     vec![
         row("Journal/Write", Some("write"), WRITE, write_request(id, 1, b"event")),
         row("Journal/Import", Some("import"), IMPORT, crate::import::import_request(id, 2, 1)),
@@ -98,6 +100,13 @@ fn table(id: &str) -> Vec<Row> {
         row("Streams/Subscribe", None, READ_ANYWHERE, subscribe("")),
         row("Streams/OffsetAt", None, READ_ANYWHERE, ()),
         row("Streams/SaveSnapshot", None, WRITE, v1::SaveSnapshotRequest { header, data: "state".into(), last: true }),
+        row("Consumers/Consume", None, READ, v1::ConsumeRequest { kind: Some(v1::consume_request::Kind::Join(join)) }),
+        row("Consumers/List", None, AnyPrincipal, ()),
+        row("Consumers/Create", None, ADMIN, ()),
+        row("Consumers/Seek", None, ADMIN, ()),
+        row("Consumers/Retry", None, ADMIN, ()),
+        row("Consumers/Skip", None, ADMIN, ()),
+        row("Consumers/Delete", None, ADMIN, ()),
         row("Cluster/Status", None, AnyPrincipal, ()),
         row("Cluster/Add", None, ADMIN, ()),
         row("Cluster/Remove", None, ADMIN, v1::RemoveRequest { node_id: 99 }),
@@ -205,6 +214,9 @@ async fn every_method_and_pipelined_request_is_authorized_for_every_role_direct_
         };
         eventually("all members have reported their version", import).await;
     }
+    let settings = Some(v1::GroupSettings { persistence_id_prefix: "app|".into(), ..Default::default() });
+    let group = v1::CreateGroupRequest { group: GROUP.into(), settings, start: None };
+    secured.unary::<()>(ROOT, "Consumers/Create", &group).await.unwrap();
     for token in PRINCIPALS.iter().map(|(name, _)| Some(*name)).chain([None, Some("forged")]) {
         for node in [leader, follower] {
             let id = |way: &str| format!("app|{}|{node}|{way}", token.unwrap_or("none"));

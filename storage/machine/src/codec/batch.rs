@@ -11,8 +11,8 @@ use super::record::{payload, put_payload};
 use super::wire::{BufferedSink, Length, Reader, Sink, bytes_field, option, signed, varint};
 use crate::batch::{Batch, STATE_MACHINE_VERSION};
 use crate::command::{
-    AbortUpload, AtomicWrites, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot,
-    SnapshotChunk, SnapshotData, Write,
+    AbortUpload, AtomicWrites, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, PutRecord,
+    SaveSnapshot, SnapshotChunk, SnapshotData, Write,
 };
 use crate::event::AtomicWrite;
 use crate::ids::{SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
@@ -28,6 +28,8 @@ const DELETE_SNAPSHOTS: u8 = 7;
 const ABORT_UPLOAD: u8 = 8;
 /// A write, followed by its delete marks. Since version 2.
 const WRITE_WITH_MARKS: u8 = 9;
+/// Since version 2.
+const PUT_RECORD: u8 = 10;
 
 const INLINE: u8 = 0;
 const UPLOADED: u8 = 1;
@@ -96,6 +98,7 @@ fn kind(command: &Command) -> u8 {
         Command::SaveSnapshot(_) => SAVE_SNAPSHOT,
         Command::DeleteSnapshot(_) => DELETE_SNAPSHOT,
         Command::DeleteSnapshots(_) => DELETE_SNAPSHOTS,
+        Command::PutRecord(_) => PUT_RECORD,
     }
 }
 
@@ -124,6 +127,11 @@ fn put_command(sink: &mut impl Sink, command: &Command) {
             sink.put(abort.save_id.0.as_bytes());
         }
         Command::SaveSnapshot(save) => put_save(sink, save),
+        Command::PutRecord(put) => {
+            bytes_field(sink, put.key.as_bytes());
+            option(sink, put.replaces, |sink, digest| sink.put(&digest));
+            option(sink, put.value.as_deref(), bytes_field);
+        }
         Command::DeleteSnapshot(delete) => {
             bytes_field(sink, delete.persistence_id.as_bytes());
             put_writer(sink, &delete.writer, delete.epoch);
@@ -175,6 +183,11 @@ fn command(reader: &mut Reader<'_>, kind: u8) -> Result<Command, DecodeError> {
         }),
         ABORT_UPLOAD => Command::AbortUpload(AbortUpload { persistence_id: reader.persistence_id()?, save_id: save_id(reader)? }),
         SAVE_SNAPSHOT => Command::SaveSnapshot(Box::new(save(reader)?)),
+        PUT_RECORD => Command::PutRecord(PutRecord {
+            key: reader.persistence_id()?,
+            replaces: reader.option(Reader::fixed)?,
+            value: reader.option(Reader::bytes)?,
+        }),
         DELETE_SNAPSHOT => {
             let persistence_id = reader.persistence_id()?;
             let (writer, epoch) = writer(reader)?;

@@ -195,6 +195,13 @@ impl ShardState {
             out.put(save_id.0.as_bytes());
             put_upload(out, upload);
         }
+        if self.version > 1 {
+            varint(out, self.records.len() as u64);
+            for (key, value) in &self.records {
+                bytes_field(out, key.as_bytes());
+                bytes_field(out, value);
+            }
+        }
     }
 
     /// Decodes a record.
@@ -223,7 +230,15 @@ impl ShardState {
                 previous = Some(save_id);
                 uploads.insert(save_id, upload(reader)?);
             }
-            Ok(Self { next_journal, next_position, uploads, chain, version })
+            let mut records = BTreeMap::new();
+            for _ in 0..if version > 1 { reader.count()? } else { 0 } {
+                let key = reader.persistence_id()?;
+                if records.last_key_value().is_some_and(|(previous, _)| *previous >= key) {
+                    return Err(reader.malformed());
+                }
+                records.insert(key, reader.bytes()?);
+            }
+            Ok(Self { next_journal, next_position, uploads, chain, version, records })
         })
     }
 }

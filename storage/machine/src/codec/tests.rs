@@ -10,8 +10,8 @@ use super::*;
 use crate::batch::{Batch, STATE_MACHINE_VERSION};
 use crate::change::{FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
 use crate::command::{
-    AbortUpload, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, SaveSnapshot, SnapshotChunk,
-    SnapshotData, Write,
+    AbortUpload, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, PutRecord, SaveSnapshot,
+    SnapshotChunk, SnapshotData, Write,
 };
 use crate::event::{AtomicWrite, Event, Invalid, Payload};
 use crate::ids::{JournalId, PersistenceId, Position, SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
@@ -129,7 +129,9 @@ fn command() -> impl Strategy<Value = Command> {
             Command::DeleteSnapshots(DeleteSnapshots { persistence_id, criteria, saves_read, writer, epoch })
         });
     let save = save_snapshot().prop_map(|save| Command::SaveSnapshot(Box::new(save)));
-    prop_oneof![write, claim, delete, chunk, abort, save, delete_one, delete_matching]
+    let record = (persistence_id(), any::<Option<[u8; 16]>>(), option::of(bytes()))
+        .prop_map(|(key, replaces, value)| Command::PutRecord(PutRecord { key, replaces, value }));
+    prop_oneof![write, claim, delete, chunk, abort, save, delete_one, delete_matching, record]
 }
 
 /// Overwrites the given offsets with the given values.
@@ -216,9 +218,20 @@ fn upload() -> impl Strategy<Value = Upload> {
 fn shard_state() -> impl Strategy<Value = ShardState> {
     let uploads = proptest::collection::btree_map(save_id(), upload(), 0..4);
     let version = 1..=STATE_MACHINE_VERSION;
-    (any_u64(), any_u64(), uploads, any::<u128>(), version).prop_map(|(next_journal, next_position, uploads, chain, version)| {
-        ShardState { version, next_journal: JournalId(next_journal), next_position: Position(next_position), uploads, chain }
-    })
+    let records = proptest::collection::btree_map(persistence_id(), bytes(), 0..3);
+    (any_u64(), any_u64(), uploads, any::<u128>(), version, records).prop_map(
+        |(next_journal, next_position, uploads, chain, version, mut records)| {
+            records.retain(|_, _| version > 1);
+            ShardState {
+                version,
+                next_journal: JournalId(next_journal),
+                next_position: Position(next_position),
+                uploads,
+                chain,
+                records,
+            }
+        },
+    )
 }
 
 fn snapshot_record() -> impl Strategy<Value = SnapshotRecord> {

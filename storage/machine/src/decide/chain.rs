@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::change::{Change, Decision, Head, SnapshotRecord, StoredWrite};
 use crate::codec::{BufferedSink, Sink, bytes_field, option, put_payload, put_upload, signed, varint};
 use crate::ids::SaveId;
-use crate::reply::{Refusal, Reply, TooMany, WriteOutcome, Written};
+use crate::reply::{RecordReply, Refusal, Reply, TooMany, WriteOutcome, Written};
 
 /// Approximate size of the hash input for one small write.
 const DECISION_BYTES: usize = 192;
@@ -65,6 +65,9 @@ fn put_reply(out: &mut impl Sink, reply: &Reply) {
         }),
         Reply::DeleteSnapshots(result) => put_result(out, 5, result, |out, deleted| varint(out, deleted.deleted)),
         Reply::AbortUpload => out.put_byte(6),
+        Reply::PutRecord(RecordReply::Stored) => out.put(&[7, 0]),
+        Reply::PutRecord(RecordReply::Changed) => out.put(&[7, 1]),
+        Reply::PutRecord(RecordReply::Full) => out.put(&[7, 2]),
     }
 }
 
@@ -188,6 +191,11 @@ fn put_change(out: &mut impl Sink, change: &Change, head: Option<&Head>) {
         Change::RaiseVersion(version) => {
             out.put_byte(8);
             varint(out, u64::from(*version));
+        }
+        Change::PutRecord { key, value } => {
+            out.put_byte(9);
+            bytes_field(out, key.as_bytes());
+            option(out, value.as_deref(), bytes_field);
         }
     }
 }

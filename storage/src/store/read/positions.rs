@@ -141,7 +141,11 @@ impl ShardStore {
         self.read_matching_into(tag, "", read).await
     }
 
-    async fn read_matching_into<Events: PositionedEvents>(
+    /// Like [`ShardStore::read_matching`], with a sink as in [`ShardStore::read_positions_into`].
+    ///
+    /// # Errors
+    /// As for [`ShardStore::read_positions`].
+    pub async fn read_matching_into<Events: PositionedEvents>(
         &self,
         tag: Option<&str>,
         prefix: &str,

@@ -184,6 +184,7 @@ fn shard_state() -> ShardState {
         uploads: [(save_id(4), upload())].into(),
         chain: u128::MAX - 1,
         version: 1,
+        records: [].into(),
     }
 }
 
@@ -251,6 +252,10 @@ fn version_2_encoding_is_unchanged() {
     let marks = Some(Box::new(DeleteMarks { deleted_to: SequenceNumber(2), removed_to: SequenceNumber(1) }));
     let import = Batch { commands: vec![Command::Write(Write { marks, ..write })], ..import };
     check("format-v2/import-with-marks", &import, &import.encode(), Batch::decode);
-    let state = ShardState { version: 2, ..shard_state() };
+    let (key, value) = (PersistenceId::new("group").expect("not blank"), Bytes::from_static(b"new"));
+    let put = PutRecord::new(key.clone(), Some(&Bytes::from_static(b"old")), Some(value.clone()));
+    let record = Batch { commands: vec![Command::PutRecord(put)], ..import };
+    check("format-v2/put-record", &record, &record.encode(), Batch::decode);
+    let state = ShardState { version: 2, records: [(key, value)].into(), ..shard_state() };
     check("format-v2/shard-state", &state, &encoded(&state, ShardState::encode), ShardState::decode);
 }

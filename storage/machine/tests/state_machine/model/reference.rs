@@ -173,6 +173,7 @@ impl Model {
             Command::DeleteTo(delete) => Reply::DeleteTo(self.delete_to(delete, now)),
             Command::SnapshotChunk(chunk) => Reply::SnapshotChunk(self.chunk(chunk, now)),
             Command::AbortUpload(abort) => return self.abort(abort),
+            Command::PutRecord(_) => unreachable!("records belong to no journal, and have tests of their own"),
             Command::SaveSnapshot(save) => Reply::SaveSnapshot(self.save(save, now)),
             Command::DeleteSnapshot(delete) => {
                 let matches = |number: u64, snapshot: &Snapshot| {
@@ -551,7 +552,7 @@ impl Model {
 
 fn kind(reply: &Reply) -> &'static str {
     let refusal = match reply {
-        Reply::Write(_) | Reply::AbortUpload => unreachable!("writes and aborts label their own replies"),
+        Reply::Write(_) | Reply::AbortUpload | Reply::PutRecord(_) => unreachable!("writes and aborts label their own replies"),
         Reply::Claim(Ok(_)) => return "granted",
         Reply::DeleteTo(Ok(_)) => return "deleted",
         Reply::SnapshotChunk(Ok(_)) => return "chunk",

@@ -1,0 +1,17 @@
+//! Consumer groups. `ops/docs/design/consumers.md` has the design and its reasons.
+//!
+//! The leader of the shard that a group's name belongs to runs its [`coordinator`]. That reads events into a [`buffer`], from which
+//! the [`dispatcher`] forms batches, and it saves the progress in the group's [`record`]. [`groups`] has the calls, for any node.
+
+mod assignment;
+mod backlog;
+mod buffer;
+mod coordinator;
+mod dispatcher;
+pub(crate) mod groups;
+mod member;
+mod reader;
+mod record;
+mod supervisor;
+
+pub(crate) use supervisor::supervise;

@@ -1,0 +1,352 @@
+//! One group's coordinator: connects the dispatcher to the members, the replicas and the group's record.
+//!
+//! It ends when this node stops leading the group's shard, or someone else changes the record. Its members then join again.
+
+mod reading;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_api::v1::consume_request::{Fail, Join, Kind};
+use cairn_api::v1::{self, Failure, Reason, Retry};
+use cairn_machine::{PersistenceId, check_size};
+use futures::future::{BoxFuture, OptionFuture, try_join_all};
+use futures::stream::{AbortHandle, BoxStream, SelectAll};
+use futures::{FutureExt, StreamExt};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+use uuid::Uuid;
+
+use super::assignment::MemberId;
+use super::buffer::Buffer;
+use super::dispatcher::Dispatcher;
+use super::member::{Deleted, Delivery, Outbox};
+use super::reader::Reader;
+use super::record;
+use crate::core::Core;
+use crate::core::coordinators::{Answers, Batches, Request};
+use crate::error::rpc_error::{self, RETRY_LATER};
+use crate::network::proto::group_request::Action;
+use crate::network::proto::{GroupResponse, StoredGroup};
+use crate::read::follow::{Due, confirm_leader_contact, next_progress};
+use crate::read::subscribe::forks_from;
+use crate::write::forwarding::Routing;
+use reading::Reading;
+
+/// The progress is saved, and the metrics are updated, at most this often.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// The resolution of timeouts, and of backoff.
+const TICK: Duration = Duration::from_millis(100);
+const RETRY_TICK: Duration = Duration::from_millis(25);
+const MEMBERS_MAX: usize = 1_024;
+const MEMBER_NAME_BYTES_MAX: usize = 128;
+
+type ManageReply = oneshot::Sender<Result<GroupResponse, Failure>>;
+
+/// Coordinates a group for as long as it can. Requests that are left over get the reason why it ended.
+pub(super) async fn run(core: &Arc<Core>, name: PersistenceId, mut requests: mpsc::UnboundedReceiver<Request>) {
+    let coordinating = async {
+        let group = take_over(core, &name).await?;
+        let settings = group.settings.clone().unwrap_or_default();
+        let (mut coordinator, mut deletions) = Coordinator::new(Reader { core, settings: &settings }, core, &name, group);
+        let Err(failure) = tokio::select! {
+            biased;
+            failure = stay_in_contact(core) => failure,
+            failure = coordinator.run(&mut requests, &mut deletions) => failure,
+        };
+        coordinator.members.values().for_each(|member| _ = member.deliveries.send(Delivery::End(Err(failure.clone()))));
+        Err::<Infallible, _>(failure)
+    };
+    let failure = core.stopping.run_until_cancelled(coordinating).await.map_or_else(rpc_error::stopping, |Err(failure)| failure);
+    tracing::debug!(group = %name, reason = failure.message, "the coordinator of a consumer group has stopped");
+    core.metrics.consumer_group(name.as_str(), None);
+    requests.close();
+    while let Ok(request) = requests.try_recv() {
+        request.fail(failure.clone());
+    }
+}
+
+/// Raises the generation of the record, which fences the saves of every earlier coordinator.
+async fn take_over(core: &Core, name: &PersistenceId) -> Result<StoredGroup, Failure> {
+    let deadline = Instant::now() + core.settings.request_deadline();
+    core.may_propose(core.shard_of(name))?;
+    try_join_all(core.shards.iter().map(|shard| core.barrier_of_member(shard, deadline))).await?;
+    let stored = record::local(core, name).ok_or_else(|| record::not_found(name))?;
+    let mut group = record::decode(name, stored.clone())?;
+    let ancestor = Uuid::from_slice(&group.cluster_id).unwrap_or_default();
+    if ancestor != core.identity.cluster_id {
+        let foreign = || Failure::new(Reason::Damaged, format!("group {name} belongs to cluster {ancestor}; seek or delete it"));
+        group.rewind_to(&forks_from(core, ancestor, deadline).await?.ok_or_else(foreign)?);
+        group.cluster_id = Bytes::copy_from_slice(core.identity.cluster_id.as_bytes());
+    }
+    (group.generation, group.coordinator) = (group.generation.wrapping_add(1), core.own.node_id.0);
+    save(core, name, stored, record::encode(&group)).await?;
+    Ok(group)
+}
+
+/// Replaces the record, for as long as this node leads its shard.
+async fn save(core: &Core, name: &PersistenceId, old: Bytes, new: Bytes) -> Result<(), Failure> {
+    loop {
+        let deadline = Instant::now() + core.settings.request_deadline();
+        match record::replace(core, name, Some(&old), Some(new.clone()), Routing::Redirect, deadline).await {
+            Err(failure) if failure.retry() == Retry::Yes && core.shard_of(name).group.is_leader() => {
+                tokio::time::sleep(RETRY_LATER).await;
+            }
+            Err(failure) if failure.reason() == Reason::Conflict => return Err(changed()),
+            outcome => return outcome,
+        }
+    }
+}
+
+fn changed() -> Failure {
+    Failure::new(Reason::Unavailable, "the group was moved, deleted or taken over")
+}
+
+/// A replica that receives no commits would look idle, and the group would seem to have no lag.
+async fn stay_in_contact(core: &Core) -> Result<Infallible, Failure> {
+    loop {
+        let due = Due::At(next_progress(core.started, Instant::now()));
+        try_join_all(core.shards.iter().map(|shard| confirm_leader_contact(shard, due))).await?;
+    }
+}
+
+struct Member {
+    deliveries: mpsc::UnboundedSender<Delivery>,
+    answers: AbortHandle,
+}
+
+/// A save in progress, with the actions that it makes durable and the number of ids that each has released.
+struct Saving<'a> {
+    record: Bytes,
+    done: BoxFuture<'a, Result<(), Failure>>,
+    actions: Vec<(ManageReply, usize)>,
+}
+
+struct Coordinator<'a> {
+    core: &'a Arc<Core>,
+    name: &'a PersistenceId,
+    /// The record as of the start.
+    group: StoredGroup,
+    dispatcher: Dispatcher,
+    reading: Reading<'a>,
+    members: BTreeMap<MemberId, Member>,
+    /// `None` is the end of a member's messages.
+    answers: SelectAll<BoxStream<'static, (MemberId, Option<v1::ConsumeRequest>)>>,
+    deletions: mpsc::UnboundedSender<Deleted>,
+    saved: Bytes,
+    saving: Option<Saving<'a>>,
+    save_at: Instant,
+    /// The actions that no save covers yet.
+    actions: Vec<(ManageReply, usize)>,
+}
+
+impl<'a> Coordinator<'a> {
+    fn new(
+        reader: Reader<'a>,
+        core: &'a Arc<Core>,
+        name: &'a PersistenceId,
+        group: StoredGroup,
+    ) -> (Self, mpsc::UnboundedReceiver<Deleted>) {
+        let (deletions, deleted) = mpsc::unbounded_channel();
+        let coordinator = Self {
+            core,
+            name,
+            dispatcher: Dispatcher::new(reader.settings.clone(), Buffer::new(&group.finished, &group.holds), group.generation),
+            reading: Reading::new(reader, &group),
+            members: BTreeMap::new(),
+            answers: SelectAll::new(),
+            deletions,
+            saved: record::encode(&group),
+            saving: None,
+            save_at: Instant::now(),
+            actions: Vec::new(),
+            group,
+        };
+        (coordinator, deleted)
+    }
+
+    async fn run(
+        &mut self,
+        requests: &mut mpsc::UnboundedReceiver<Request>,
+        deletions: &mut mpsc::UnboundedReceiver<Deleted>,
+    ) -> Result<Infallible, Failure> {
+        let mut tick = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
+        loop {
+            self.dispatch();
+            self.start_save();
+            let saved = OptionFuture::from(self.saving.as_mut().map(|saving| &mut saving.done));
+            tokio::select! {
+                biased;
+                () = &mut tick => {
+                    self.check_is_current()?;
+                    self.remove_stalled();
+                    tick.as_mut().reset(Instant::now() + if self.dispatcher.has_retries() { RETRY_TICK } else { TICK });
+                }
+                Some(outcome) = saved => self.end_save(outcome)?,
+                Some(request) = requests.recv() => self.handle(request)?,
+                // Before the answers, because a batch is sent only after its deletions are reported.
+                Some(Deleted { member, batch, journals }) = deletions.recv() => {
+                    self.reading.deleted += self.dispatcher.drop_deleted(member, batch, &journals, Instant::now()) as u64;
+                }
+                Some((member, answer)) = self.answers.next() => {
+                    // The report may have come from another thread since its channel was polled.
+                    while let Ok(Deleted { member, batch, journals }) = deletions.try_recv() {
+                        self.reading.deleted += self.dispatcher.drop_deleted(member, batch, &journals, Instant::now()) as u64;
+                    }
+                    self.answer(member, answer);
+                }
+                outcome = self.reading.step(&mut self.dispatcher, !self.members.is_empty()) => outcome?,
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+
+    fn check_is_current(&self) -> Result<(), Failure> {
+        self.core.may_propose(self.core.shard_of(self.name))?;
+        let stored = record::local(self.core, self.name).ok_or_else(changed)?;
+        let is_own = stored == self.saved || self.saving.as_ref().is_some_and(|saving| saving.record == stored);
+        if is_own { Ok(()) } else { Err(changed()) }
+    }
+
+    fn dispatch(&mut self) {
+        let now = Instant::now();
+        for (id, member) in &self.members {
+            while let Some(batch) = self.dispatcher.next_batch(*id, now) {
+                // A member whose stream is gone is removed at the next tick.
+                let _ = member.deliveries.send(Delivery::Batch(batch));
+            }
+        }
+    }
+
+    fn handle(&mut self, request: Request) -> Result<(), Failure> {
+        if let Err(failure) = self.check_is_current() {
+            request.fail(failure.clone());
+            return Err(failure);
+        }
+        // The caller may be gone.
+        match request {
+            Request::Join { join, prefix, answers, reply } => drop(reply.send(self.join(join, &prefix, answers))),
+            Request::Manage { action: None, reply } => drop(reply.send(Ok(self.response(0)))),
+            Request::Manage { action: Some(action), reply } => match self.act(action) {
+                Ok(released) => self.actions.push((reply, released)),
+                Err(failure) => drop(reply.send(Err(failure))),
+            },
+        }
+        Ok(())
+    }
+
+    fn act(&mut self, action: Action) -> Result<usize, Failure> {
+        match action {
+            Action::Retry(retry) if retry.persistence_id.is_empty() => Ok(self.dispatcher.retry(None)),
+            Action::Retry(retry) => Ok(self.dispatcher.retry(Some(&PersistenceId::new(retry.persistence_id)?))),
+            Action::Skip(skip) => {
+                let number = cairn_api::sequence_number("sequence_number", skip.sequence_number)?;
+                self.dispatcher.skip(&PersistenceId::new(skip.persistence_id)?, number).map(|()| 1)
+            }
+        }
+    }
+
+    fn join(&mut self, join: Join, prefix: &str, answers: Answers) -> Result<Batches, Failure> {
+        check_size("bytes of a member's name", join.member.len(), MEMBER_NAME_BYTES_MAX)?;
+        let batch_events_max = record::or_default("batch_events_max", join.batch_events_max, 500, 1..=10_000)?;
+        let window = record::or_default("window", join.window, 4, 1..=64)?;
+        if self.group.settings.as_ref().is_none_or(|settings| settings.persistence_id_prefix != prefix) {
+            return Err(changed());
+        }
+        if self.members.len() >= MEMBERS_MAX {
+            return Err(Failure::overloaded("members in the group", RETRY_LATER));
+        }
+        let id = self.dispatcher.join(join.member, batch_events_max as usize, window as usize, Instant::now());
+        let answers = answers.map(Some).chain(futures::stream::iter([None])).map(move |answer| (id, answer));
+        let (answers, abort) = futures::stream::abortable(answers);
+        self.answers.push(answers.boxed());
+        let (sender, deliveries) = mpsc::unbounded_channel();
+        self.members.insert(id, Member { deliveries: sender, answers: abort });
+        Ok(Outbox { core: Arc::clone(self.core), member: id, deliveries, deletions: self.deletions.clone() }.into_stream())
+    }
+
+    fn answer(&mut self, member: MemberId, answer: Option<v1::ConsumeRequest>) {
+        let is_valid = match answer.map(|answer| answer.kind) {
+            None => return self.remove(member, "the member left without an answer", Ok(())),
+            Some(Some(Kind::Ack(batch))) => self.dispatcher.ack(member, batch, Instant::now()),
+            Some(Some(Kind::Fail(Fail { batch_id, error }))) => self.dispatcher.fail(member, batch_id, &error, Instant::now()),
+            Some(Some(Kind::Join(_)) | None) => false,
+        };
+        if !is_valid {
+            let message = "after the Join, send one `ack` or `fail` for each batch of this stream, and nothing else";
+            self.remove(member, "the member sent an invalid message", Err(Failure::new(Reason::Invalid, message)));
+        }
+    }
+
+    fn remove_stalled(&mut self) {
+        let gone = self.members.iter().filter(|(_, member)| member.deliveries.is_closed()).map(|(id, _)| *id);
+        for member in Vec::from_iter(gone) {
+            self.remove(member, "the member left without an answer", Ok(()));
+        }
+        for member in self.dispatcher.stalled(Instant::now()) {
+            let message = "this member did not answer a batch within the group's ack timeout, so its batches go to the others";
+            self.remove(member, "no answer within the ack timeout", Err(Failure::new(Reason::Unavailable, message)));
+        }
+    }
+
+    /// Its later answers are never read.
+    fn remove(&mut self, id: MemberId, error: &str, outcome: Result<(), Failure>) {
+        let Some(member) = self.members.remove(&id) else { return };
+        member.answers.abort();
+        let _ = member.deliveries.send(Delivery::End(outcome));
+        self.dispatcher.leave(id, error, Instant::now());
+    }
+
+    fn start_save(&mut self) {
+        if self.saving.is_some() || (self.actions.is_empty() && Instant::now() < self.save_at) {
+            return;
+        }
+        self.save_at = Instant::now() + SAVE_INTERVAL;
+        self.core.metrics.consumer_group(self.name.as_str(), Some(&self.describe()));
+        let (finished, holds) = self.dispatcher.buffer.progress();
+        let (read, deleted_events) = (self.reading.read_positions(), self.reading.deleted);
+        let record = record::encode(&StoredGroup { finished, holds, read, deleted_events, ..self.group.clone() });
+        if record != self.saved || !self.actions.is_empty() {
+            let done = save(self.core, self.name, self.saved.clone(), record.clone()).boxed();
+            self.saving = Some(Saving { record, done, actions: std::mem::take(&mut self.actions) });
+        }
+    }
+
+    fn end_save(&mut self, outcome: Result<(), Failure>) -> Result<(), Failure> {
+        let Saving { record, actions, .. } = self.saving.take().expect("a save has ended");
+        outcome?;
+        self.saved = record;
+        actions.into_iter().for_each(|(reply, released)| _ = reply.send(Ok(self.response(released))));
+        Ok(())
+    }
+
+    fn response(&mut self, released: usize) -> GroupResponse {
+        GroupResponse { group: Some(self.describe()), released: released as u32 }
+    }
+
+    fn describe(&mut self) -> v1::ConsumerGroup {
+        let positions = self.dispatcher.buffer.progress().0.into_iter().map(u64::cast_signed).collect();
+        let (dispatcher, buffer) = (&self.dispatcher, &self.dispatcher.buffer);
+        let (unread, lag_is_partial) = self.reading.unread(buffer);
+        let age_micros = buffer.oldest_time().map_or(0, |oldest| self.core.clock.now().0.saturating_sub(oldest.0));
+        v1::ConsumerGroup {
+            name: self.name.to_string(),
+            settings: self.group.settings.clone(),
+            state: dispatcher.state().into(),
+            coordinator: self.core.own.node_id.0,
+            epoch: dispatcher.epoch(),
+            members: dispatcher.describe_members(),
+            lag_events: buffer.size().events as u64 + unread,
+            lag_is_partial,
+            lag_millis: u64::try_from(age_micros / 1_000).unwrap_or(0),
+            positions,
+            deleted_events: self.reading.deleted,
+            parked: dispatcher.parked().collect(),
+            failing: dispatcher.failing().collect(),
+            last_error: dispatcher.last_error().to_owned(),
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! The calls on consumer groups, for any node. Those that need a group's coordinator are relayed to the node that runs it.
+
+use bytes::Bytes;
+use cairn_api::v1::consume_request::{Join, Kind};
+use cairn_api::v1::{self, Failure, Reason, group_start};
+use cairn_machine::{PersistenceId, Timestamp};
+use cairn_raft::NodeInfo;
+use futures::future::try_join_all;
+use futures::{StreamExt, TryStreamExt};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::record;
+use crate::access::{Caller, Grants, HIDDEN_ID, Visible};
+use crate::core::Core;
+use crate::core::coordinators::{Answers, Batches, Request};
+use crate::error::rpc_error;
+use crate::network::proto::group_request::Action;
+use crate::network::proto::{GroupRequest, GroupResponse, MemberRequest, StoredGroup};
+use crate::read::offset_at;
+use crate::write::forwarding::Routing;
+
+/// Descriptions that a listing requests at once.
+const DESCRIBED_MAX: usize = 16;
+
+pub(crate) async fn create(core: &Core, request: v1::CreateGroupRequest, deadline: Instant) -> Result<bool, Failure> {
+    let (name, settings) = (record::name(&request.group)?, Some(record::settings(request.settings.unwrap_or_default())?));
+    let start = request.start.and_then(|start| start.kind).unwrap_or(group_start::Kind::Beginning(true));
+    loop {
+        if let Some(stored) = record::current(core, &name, deadline).await? {
+            let other = || Failure::new(Reason::Conflict, format!("group {name} exists with other settings; delete it first"));
+            return if record::decode(&name, stored)?.settings == settings { Ok(false) } else { Err(other()) };
+        }
+        let group = StoredGroup { settings: settings.clone(), ..starting_at(core, start, deadline).await? };
+        if replaced(record::replace(core, &name, None, Some(record::encode(&group)), Routing::Forward, deadline).await)? {
+            return Ok(true);
+        }
+    }
+}
+
+pub(crate) async fn seek(core: &Core, request: v1::SeekGroupRequest, deadline: Instant) -> Result<(), Failure> {
+    let name = record::name(&request.group)?;
+    let to = request.to.and_then(|to| to.kind).ok_or_else(|| Failure::new(Reason::Invalid, "to: must be set"))?;
+    record::current(core, &name, deadline).await?.ok_or_else(|| record::not_found(&name))?;
+    let start = starting_at(core, to, deadline).await?;
+    update(core, &name, deadline, |stored| {
+        let StoredGroup { settings, generation, deleted_events, .. } = record::decode(&name, stored)?;
+        let group = StoredGroup { settings, generation: generation.wrapping_add(1), deleted_events, ..start.clone() };
+        Ok(Some(record::encode(&group)))
+    })
+    .await
+}
+
+pub(crate) async fn delete(core: &Core, name: &str, deadline: Instant) -> Result<(), Failure> {
+    update(core, &record::name(name)?, deadline, |_| Ok(None)).await
+}
+
+/// Replaces an existing record. Its coordinator may save in between, and stops when it sees the change.
+async fn update(
+    core: &Core,
+    name: &PersistenceId,
+    deadline: Instant,
+    change: impl Fn(Bytes) -> Result<Option<Bytes>, Failure>,
+) -> Result<(), Failure> {
+    loop {
+        let old = record::current(core, name, deadline).await?.ok_or_else(|| record::not_found(name))?;
+        if replaced(record::replace(core, name, Some(&old), change(old.clone())?, Routing::Forward, deadline).await)? {
+            return Ok(());
+        }
+    }
+}
+
+/// False if the record has changed since it was read.
+fn replaced(outcome: Result<(), Failure>) -> Result<bool, Failure> {
+    outcome.map(|()| true).or_else(|failure| if failure.reason() == Reason::Conflict { Ok(false) } else { Err(failure) })
+}
+
+/// A record without settings.
+async fn starting_at(core: &Core, start: group_start::Kind, deadline: Instant) -> Result<StoredGroup, Failure> {
+    let finished: Vec<u64> = match start {
+        group_start::Kind::Beginning(_) => vec![0; core.shards.len()],
+        group_start::Kind::Now(_) => {
+            try_join_all(core.shards.iter().map(|shard| core.barrier_of_member(shard, deadline))).await?;
+            core.shards.iter().map(|shard| shard.newest_position().0).collect()
+        }
+        group_start::Kind::TimeMicros(time) => {
+            let offset = offset_at::offset_at(core, Timestamp(time), &Visible::none(), deadline).await?;
+            offset.positions.into_iter().map(i64::cast_unsigned).collect()
+        }
+    };
+    let cluster_id = Bytes::copy_from_slice(core.identity.cluster_id.as_bytes());
+    Ok(StoredGroup { cluster_id, read: finished.clone(), finished, ..StoredGroup::default() })
+}
+
+/// Describes one group, or all if `only` is empty, as far as the caller may see them.
+pub(crate) async fn list(
+    core: &Core,
+    only: &str,
+    grants: &Grants<'_>,
+    deadline: Instant,
+) -> Result<Vec<v1::ConsumerGroup>, Failure> {
+    let may_see = |name: &PersistenceId| grants.may_monitor() || grants.may_administer() || grants.may_see(name.as_str());
+    let mut names = if only.is_empty() {
+        try_join_all(core.shards.iter().map(|shard| core.barrier_of_member(shard, deadline))).await?;
+        core.shards.iter().flat_map(|shard| shard.store().record_keys()).filter(may_see).collect()
+    } else {
+        let name = record::name(only)?;
+        vec![Some(name.clone()).filter(may_see).ok_or_else(|| record::not_found(&name))?]
+    };
+    names.sort();
+    let describe = |name: PersistenceId| async move {
+        match manage(core, name.as_str(), None, deadline).await {
+            Err(failure) if failure.reason() == Reason::NotFound && only.is_empty() => Ok(None),
+            outcome => outcome.map(|response| response.group),
+        }
+    };
+    let groups: Vec<_> = futures::stream::iter(names).map(describe).buffered(DESCRIBED_MAX).try_collect().await?;
+    Ok(groups.into_iter().flatten().map(|group| redacted(group, grants)).collect())
+}
+
+/// An error may quote the event that caused it.
+fn redacted(mut group: v1::ConsumerGroup, grants: &Grants<'_>) -> v1::ConsumerGroup {
+    for blocked in group.parked.iter_mut().chain(&mut group.failing).filter(|blocked| !grants.may_see(&blocked.persistence_id)) {
+        (blocked.persistence_id, blocked.error) = (HIDDEN_ID.to_owned(), String::new());
+    }
+    if !group.settings.as_ref().is_some_and(|settings| grants.may_see(&settings.persistence_id_prefix)) {
+        group.last_error.clear();
+    }
+    group
+}
+
+/// Has a group's coordinator carry out an action, if there is one, and describe the group.
+pub(crate) async fn manage(
+    core: &Core,
+    group: &str,
+    action: Option<Action>,
+    deadline: Instant,
+) -> Result<GroupResponse, Failure> {
+    let request = GroupRequest { group: group.to_owned(), action };
+    match coordinator_elsewhere(core, &record::name(group)?)? {
+        None => manage_here(core, request, deadline).await,
+        Some(node) => core.forwarding.manage_group(&node, request).await,
+    }
+}
+
+pub(crate) async fn manage_here(core: &Core, request: GroupRequest, deadline: Instant) -> Result<GroupResponse, Failure> {
+    let GroupRequest { group, action } = request;
+    ask(core, &group, deadline, |reply| Request::Manage { action, reply }).await
+}
+
+/// Authorizes a member, and connects it to its group's coordinator.
+pub(crate) async fn join(
+    core: &Core,
+    caller: &Caller,
+    join: Join,
+    answers: Answers,
+    deadline: Instant,
+) -> Result<Batches, Failure> {
+    let name = record::name(&join.group)?;
+    caller.authorize_group_name(&name)?;
+    let stored = record::current(core, &name, deadline).await?.ok_or_else(|| record::not_found(&name))?;
+    let prefix = record::decode(&name, stored)?.settings.unwrap_or_default().persistence_id_prefix;
+    caller.authorize_group(&name, &prefix)?;
+    let Some(node) = coordinator_elsewhere(core, &name)? else { return join_here(core, join, prefix, answers, deadline).await };
+    let first = MemberRequest { request: Some(v1::ConsumeRequest { kind: Some(Kind::Join(join)) }), prefix };
+    let rest = answers.map(|answer| MemberRequest { request: Some(answer), prefix: String::new() });
+    core.forwarding.consume(&node, futures::stream::iter([first]).chain(rest).boxed()).await
+}
+
+pub(crate) async fn join_here(
+    core: &Core,
+    join: Join,
+    prefix: String,
+    answers: Answers,
+    deadline: Instant,
+) -> Result<Batches, Failure> {
+    ask(core, &join.group.clone(), deadline, |reply| Request::Join { join, prefix, answers, reply }).await
+}
+
+/// `None` if this node leads the group's shard.
+fn coordinator_elsewhere(core: &Core, name: &PersistenceId) -> Result<Option<NodeInfo>, Failure> {
+    let group = &core.shard_of(name).group;
+    if group.is_leader() { Ok(None) } else { group.leader_elsewhere().map(Some).ok_or_else(|| rpc_error::not_leader(None)) }
+}
+
+async fn ask<T>(
+    core: &Core,
+    group: &str,
+    deadline: Instant,
+    request: impl FnOnce(oneshot::Sender<Result<T, Failure>>) -> Request,
+) -> Result<T, Failure> {
+    let (reply, response) = oneshot::channel();
+    core.coordinators.send((record::name(group)?, request(reply))).map_err(|_| rpc_error::stopping())?;
+    let response = tokio::time::timeout_at(deadline, response).await.ok().and_then(Result::ok);
+    response.unwrap_or_else(|| Err(Failure::unknown("the group's coordinator has stopped, or did not respond in time")))
+}

@@ -1,0 +1,148 @@
+//! A coordinator's reads from this node's replicas. Each returns whole atomic writes.
+
+use cairn_api::v1::{Failure, GroupSettings};
+use cairn_api::wire::stored_event;
+use cairn_machine::{PersistenceId, Position, SequenceNumber, StoredEvent};
+use cairn_storage::StoreError;
+use cairn_storage::store::{PositionedEvents, PositionsPage, PositionsRead, Replay};
+
+use super::buffer::Event;
+use crate::core::{Core, Shard};
+use crate::error::rpc_error;
+use crate::read::follow::{SHARD_PAGE_BYTES_TARGET, SHARD_PAGE_EVENTS_MAX};
+
+/// A count keeps no events, so its pages can be larger.
+const COUNT_PAGE_FACTOR: usize = 8;
+
+/// The matching events of a range of positions.
+#[derive(Default)]
+pub(super) struct Page {
+    pub events: Vec<(PersistenceId, Event)>,
+    /// The positions of the logically deleted ones, which are not in `events`.
+    pub deleted: Vec<Position>,
+    pub reached: Position,
+    pub is_at_end: bool,
+}
+
+impl<'a> Extend<(&'a PersistenceId, &'a StoredEvent)> for Page {
+    fn extend<Events: IntoIterator<Item = (&'a PersistenceId, &'a StoredEvent)>>(&mut self, events: Events) {
+        for (id, stored) in events {
+            if stored.deleted {
+                self.deleted.push(stored.position);
+            } else {
+                self.events.push((id.clone(), event(stored)));
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+struct Count(u64);
+
+impl<'a> Extend<(&'a PersistenceId, &'a StoredEvent)> for Count {
+    fn extend<Events: IntoIterator<Item = (&'a PersistenceId, &'a StoredEvent)>>(&mut self, events: Events) {
+        self.0 += events.into_iter().count() as u64;
+    }
+}
+
+fn event(stored: &StoredEvent) -> Event {
+    let StoredEvent { event, position, timestamp, write_first, .. } = stored;
+    let encoded = stored_event::encode(stored);
+    Event { number: event.sequence_number, write_first: *write_first, position: *position, timestamp: *timestamp, encoded }
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Reader<'a> {
+    pub core: &'a Core,
+    pub settings: &'a GroupSettings,
+}
+
+impl Reader<'_> {
+    /// The events after `after`, up to `to` at most.
+    pub(super) async fn page(self, shard: &Shard, after: Position, to: Position) -> Result<Page, Failure> {
+        let mut whole = Page { reached: after, ..Page::default() };
+        loop {
+            let PositionsPage { events: Page { events, deleted, .. }, next, is_at_end, is_cut } =
+                self.read::<Page>(shard, whole.reached, to, 1).await?;
+            let continues = |(id, first): &(PersistenceId, Event)| {
+                whole.events.last().is_some_and(|(last_id, last)| last_id == id && last.write_first == first.write_first)
+            };
+            // A deletion has overtaken the read, and taken the part that was read too.
+            if !events.first().is_some_and(continues) {
+                whole.deleted.extend(whole.events.drain(..).map(|(_, event)| event.position));
+            }
+            whole.events.extend(events);
+            whole.deleted.extend(deleted);
+            (whole.reached, whole.is_at_end) = (Position(next.0 - 1), is_at_end);
+            let is_cut = is_cut && whole.events.last().map(|(_, last)| last.position) > whole.deleted.last().copied();
+            let Some((last_id, last)) = whole.events.last().filter(|_| is_cut) else { return Ok(whole) };
+            let before = whole.events.iter().rposition(|(id, event)| id != last_id || event.write_first != last.write_first);
+            if let Some(before) = before {
+                whole.reached = Position(whole.events[before + 1].1.position.0 - 1);
+                whole.events.truncate(before + 1);
+                return Ok(whole);
+            }
+        }
+    }
+
+    /// The number of events from `after` on, and the position that it covers.
+    pub(super) async fn count(self, shard: &Shard, after: Position) -> Result<(u64, Position), Failure> {
+        let page = self.read::<Count>(shard, after, PositionsRead::ALL.to, COUNT_PAGE_FACTOR).await?;
+        Ok((page.events.0, Position(page.next.0 - 1)))
+    }
+
+    async fn read<Events: PositionedEvents>(
+        self,
+        shard: &Shard,
+        after: Position,
+        to: Position,
+        pages: usize,
+    ) -> Result<PositionsPage<Events>, Failure> {
+        self.core.limits.read_budgets.follows.wait().await;
+        let (events_max, bytes_max) = (pages * SHARD_PAGE_EVENTS_MAX, pages * SHARD_PAGE_BYTES_TARGET);
+        let read =
+            PositionsRead { from: Position(after.0 + 1), to, events_max, bytes_max, include_deleted: true, ..PositionsRead::ALL };
+        let tag = Some(self.settings.tag.as_str()).filter(|tag| !tag.is_empty());
+        let page = shard.store().read_matching_into(tag, &self.settings.persistence_id_prefix, read).await;
+        let page: PositionsPage<Events> = page.map_err(|error| failure(&error))?;
+        self.core.limits.read_budgets.follows.count(&(), (page.next.0 - read.from.0).min(events_max as u64) as usize);
+        Ok(page)
+    }
+
+    /// The next events of one id in `positions`, from the number `from` on. Also returns where to continue, unless that is all.
+    pub(super) async fn journal(
+        self,
+        id: &PersistenceId,
+        from: SequenceNumber,
+        positions: std::ops::RangeInclusive<Position>,
+    ) -> Result<(Vec<Event>, Option<SequenceNumber>), Failure> {
+        let (events_max, bytes_max) = (SHARD_PAGE_EVENTS_MAX, SHARD_PAGE_BYTES_TARGET);
+        let mut read = Replay { from, to: SequenceNumber::MAX, events_max, bytes_max, include_deleted: false, captured: None };
+        let (tag, mut found) = (&self.settings.tag, Vec::<Event>::new());
+        loop {
+            self.core.limits.read_budgets.follows.wait().await;
+            let page = self.core.shard_of(id).store().read_events(id, read).await.map_err(|error| failure(&error))?;
+            found.retain(|event| event.number > page.watermarks.deleted_to);
+            let matches = |stored: &&StoredEvent| tag.is_empty() || stored.event.tags.iter().any(|other| other == tag);
+            found.extend(page.events.iter().filter(|stored| positions.contains(&stored.position)).filter(matches).map(event));
+            let last = page.events.last();
+            let Some(next) = page.next.filter(|_| last.is_none_or(|last| last.position < *positions.end())) else {
+                return Ok((found, None));
+            };
+            let Some(cut) = last.filter(|_| page.is_cut).map(|last| last.write_first) else { return Ok((found, Some(next))) };
+            if cut > from {
+                found.retain(|event| event.write_first < cut);
+                return Ok((found, Some(cut)));
+            }
+            read.from = next;
+        }
+    }
+}
+
+/// A description of damage may name a journal that a member may not read.
+fn failure(error: &StoreError) -> Failure {
+    match error {
+        StoreError::Corrupt { .. } => rpc_error::hidden_corruption(),
+        error => rpc_error::from_store_error(error),
+    }
+}

@@ -1,0 +1,319 @@
+//! Consumer groups on whole nodes. The dispatcher's own tests cover the rules for failures.
+
+use std::collections::BTreeMap;
+
+use cairn_api::v1::consume_request::{Fail, Join, Kind};
+use cairn_api::v1::consumers_client::ConsumersClient;
+use cairn_api::v1::{self, GroupSettings, GroupState, Reason, group_start};
+use cairn_machine::{PersistenceId, Slice};
+use cairn_testkit::{Cluster, WAIT_MAX, event, eventually, get, http, reason, stored_event, strong};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+
+use crate::read::{delete, write};
+
+const GROUP: &str = "billing";
+
+/// The sequence numbers of each id, in the order of their delivery.
+pub type Seen = BTreeMap<String, Vec<u64>>;
+
+fn consumers(cluster: &Cluster, node: u64) -> ConsumersClient<Channel> {
+    ConsumersClient::new(cluster.channel(node)).max_decoding_message_size(cairn_api::MESSAGE_BYTES_MAX)
+}
+
+pub async fn create(cluster: &Cluster, settings: GroupSettings) {
+    let request = v1::CreateGroupRequest { group: GROUP.to_owned(), settings: Some(settings), start: None };
+    eventually("the group is created", async || consumers(cluster, 1).create(request.clone()).await.ok()).await;
+}
+
+async fn until(cluster: &Cluster, what: &str, holds: impl Fn(&v1::ConsumerGroup) -> bool) -> v1::ConsumerGroup {
+    let list = async || consumers(cluster, cluster.running()[0]).list(v1::ListGroupsRequest::default()).await.ok();
+    eventually(what, async || list().await?.into_inner().groups.pop().filter(&holds)).await
+}
+
+pub async fn until_finished(cluster: &Cluster) -> v1::ConsumerGroup {
+    until(cluster, "the group has no lag", |group| group.lag_events == 0).await
+}
+
+pub struct Member {
+    answers: mpsc::UnboundedSender<v1::ConsumeRequest>,
+    batches: Streaming<v1::ConsumeResponse>,
+}
+
+impl Member {
+    async fn try_join(cluster: &Cluster, node: u64, join: Join) -> Result<Self, Status> {
+        let (answers, requests) = mpsc::unbounded_channel();
+        answers.send(v1::ConsumeRequest { kind: Some(Kind::Join(join)) }).expect("is open");
+        let batches = consumers(cluster, node).consume(UnboundedReceiverStream::new(requests)).await?.into_inner();
+        Ok(Self { answers, batches })
+    }
+
+    pub async fn join(cluster: &Cluster, node: u64, batch_events_max: u32) -> Self {
+        let join = Join { group: GROUP.to_owned(), batch_events_max, ..Join::default() };
+        eventually("the member joins", async || Self::try_join(cluster, node, join.clone()).await.ok()).await
+    }
+
+    async fn next(&mut self) -> Result<v1::ConsumeResponse, Status> {
+        let batch = async {
+            loop {
+                match self.batches.message().await?.expect("the stream is open") {
+                    heartbeat if heartbeat.batch_id == 0 => {}
+                    batch => return Ok(batch),
+                }
+            }
+        };
+        tokio::time::timeout(WAIT_MAX, batch).await.expect("a batch arrives")
+    }
+
+    fn send(&self, kind: Kind) {
+        // The node may have ended the stream.
+        let _ = self.answers.send(v1::ConsumeRequest { kind: Some(kind) });
+    }
+
+    /// Acknowledges `count` events, and fails each batch that has the event `poison`.
+    async fn take_except(&mut self, count: usize, poison: (&str, u64)) -> Seen {
+        let mut seen = Seen::new();
+        while seen.values().map(Vec::len).sum::<usize>() < count {
+            let batch = self.next().await.expect("is delivered");
+            let events = numbers(&batch);
+            if events.get(poison.0).is_some_and(|numbers| numbers.contains(&poison.1)) {
+                self.send(Kind::Fail(Fail { batch_id: batch.batch_id, error: "poison".to_owned() }));
+                continue;
+            }
+            self.send(Kind::Ack(batch.batch_id));
+            events.into_iter().for_each(|(id, numbers)| seen.entry(id).or_default().extend(numbers));
+        }
+        seen
+    }
+
+    pub async fn take(&mut self, count: usize) -> Seen {
+        self.take_except(count, ("", 0)).await
+    }
+
+    async fn leave(self) {
+        let Self { answers, mut batches } = self;
+        drop(answers);
+        while tokio::time::timeout(WAIT_MAX, batches.message()).await.expect("ends").expect("with OK").is_some() {}
+    }
+}
+
+fn numbers(batch: &v1::ConsumeResponse) -> Seen {
+    let of =
+        |journal: &v1::ConsumedJournal| journal.events.iter().map(|event| stored_event(event).event.sequence_number.0).collect();
+    batch.journals.iter().map(|journal| (journal.persistence_id.clone(), of(journal))).collect()
+}
+
+fn seen<const N: usize>(ids: [(&str, &[u64]); N]) -> Seen {
+    ids.into_iter().map(|(id, numbers)| (id.to_owned(), numbers.to_vec())).collect()
+}
+
+fn tagged(number: i64) -> v1::Event {
+    v1::Event { tags: vec!["red".to_owned()], ..event(number, b"x") }
+}
+
+#[tokio::test]
+async fn members_on_every_node_share_the_matching_events_of_all_shards() {
+    let cluster = Cluster::bootstrap_stable(3, 4).await;
+    let (tag, persistence_id_prefix) = ("red".to_owned(), "cart|".to_owned());
+    create(&cluster, GroupSettings { tag, persistence_id_prefix, ..GroupSettings::default() }).await;
+    let mut members = Vec::new();
+    for node in 1..=3 {
+        members.push(Member::join(&cluster, node, 2).await);
+    }
+    let group = until(&cluster, "all have joined", |group| group.members.len() == 3).await;
+    assert_eq!(Vec::from_iter(group.members.iter().map(|member| member.slices)), [342, 341, 341]);
+
+    let ids = Vec::from_iter((0..30).map(|number| format!("cart|{}", number * 7_919)));
+    for id in &ids {
+        write(&cluster, id, [tagged(1), event(2, b"x"), tagged(3), tagged(4)]).await;
+        write(&cluster, &format!("other {id}"), [tagged(1)]).await;
+    }
+    until(&cluster, "the lag is counted", |group| group.lag_events == 90).await;
+    let (mut all, mut shares) = (Seen::new(), [0; 3]);
+    while all.len() < ids.len() {
+        let (batch, index, _) = futures::future::select_all(members.iter_mut().map(|member| Box::pin(member.next()))).await;
+        let batch = batch.expect("is delivered");
+        members[index].send(Kind::Ack(batch.batch_id));
+        shares[index] += 1;
+        numbers(&batch).into_iter().for_each(|(id, numbers)| assert_eq!(all.insert(id, numbers), None));
+    }
+    assert_eq!(all, ids.iter().map(|id| (id.clone(), vec![1, 3, 4])).collect(), "writes are whole, although batches are smaller");
+    assert!(!shares.contains(&0), "{shares:?}");
+    assert_eq!(until_finished(&cluster).await.lag_millis, 0);
+}
+
+#[tokio::test]
+async fn progress_takes_no_position_is_not_listed_and_costs_nothing_while_idle() {
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
+    create(&cluster, GroupSettings::default()).await;
+    write(&cluster, "a", [event(1, b"x")]).await;
+    let mut member = Member::join(&cluster, 1, 0).await;
+    member.take(1).await;
+    eventually("the metrics show it", async || {
+        let metrics = http(&cluster, 1, &get("/metrics")).await;
+        (metrics.contains("cairn_consumer_lag_events{group=\"billing\"} 0\n")
+            && metrics.contains("members{group=\"billing\"} 1\n"))
+        .then_some(())
+    })
+    .await;
+    // Two heartbeats are five seconds apart.
+    let mut applied = Vec::new();
+    for _ in 0..2 {
+        member.batches.message().await.expect("is a heartbeat");
+        applied.push(cluster.status(1).await.shard_states[0].last_index);
+    }
+    assert_eq!(applied[0], applied[1]);
+    let list = v1::ListRequest { limit: 10, freshness: Some(strong()), ..v1::ListRequest::default() };
+    assert_eq!(cluster.journal(1).list(list).await.expect("lists").into_inner().journals.len(), 1);
+    assert_eq!(cairn_testkit::stored(&cluster.write("b", 1, b"x").await).position, 2);
+}
+
+#[tokio::test]
+async fn new_coordinator_delivers_what_was_not_acknowledged() {
+    let mut cluster = Cluster::bootstrap(3, 1).await;
+    create(&cluster, GroupSettings::default()).await;
+    let (leader, follower) = (cluster.leader(0).await, cluster.follower(0).await);
+    cluster.write("a", 1, b"x").await;
+    let mut member = Member::join(&cluster, follower, 0).await;
+    member.take(1).await;
+    // An action is answered once the record is stored.
+    let retry = v1::RetryParkedRequest { group: GROUP.to_owned(), persistence_id: String::new() };
+    until_finished(&cluster).await;
+    eventually("the progress is stored", async || consumers(&cluster, follower).retry(retry.clone()).await.ok()).await;
+    cluster.write("a", 2, b"x").await;
+    let unanswered = member.next().await.expect("is delivered");
+
+    cluster.kill(leader);
+    assert!(
+        v1::Failure::from_status(&member.next().await.expect_err("ends"))
+            .is_some_and(|failure| failure.retry() == v1::Retry::Yes)
+    );
+    let repeated = eventually("a batch", async || Member::join(&cluster, follower, 0).await.next().await.ok()).await;
+    assert_eq!(numbers(&repeated), seen([("a", &[2])]));
+    assert!(repeated.epoch > unanswered.epoch);
+}
+
+#[tokio::test]
+async fn stalled_member_loses_its_batch_and_its_late_acknowledgment_counts_for_nothing() {
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
+    create(&cluster, GroupSettings { ack_timeout_millis: 100, ..GroupSettings::default() }).await;
+    write(&cluster, "a", [event(1, b"x")]).await;
+    let mut stalled = Member::join(&cluster, 1, 0).await;
+    let batch = stalled.next().await.expect("is delivered");
+    assert!(stalled.next().await.expect_err("is removed").message().contains("ack timeout"));
+    stalled.send(Kind::Ack(batch.batch_id));
+    assert_eq!(until(&cluster, "it is gone", |group| group.state() == GroupState::NoMembers).await.lag_events, 1);
+    assert_eq!(Member::join(&cluster, 1, 0).await.take(1).await, seen([("a", &[1])]));
+}
+
+#[tokio::test]
+async fn parked_id_survives_a_restart_and_continues_after_a_skip_or_a_retry() {
+    let mut cluster = Cluster::bootstrap_stable(1, 2).await;
+    create(&cluster, GroupSettings { tag: "red".to_owned(), attempts_max: 1, ..GroupSettings::default() }).await;
+    for number in 1..=4 {
+        write(&cluster, "bad", [tagged(number)]).await;
+    }
+    // Larger than a page, so that it is whole only if the pages are joined.
+    write(&cluster, "bad", (5..=3_004).map(tagged)).await;
+    write(&cluster, "bad", [event(3_005, b"x")]).await;
+    let mut member = Member::join(&cluster, 1, 0).await;
+    let parks = async |member: &mut Member, cluster: &Cluster, number: i64| {
+        tokio::select! {
+            seen = member.take_except(usize::MAX, ("bad", number as u64)) => unreachable!("{seen:?}"),
+            _ = until(cluster, "it is parked", |group| group.parked.first().is_some_and(|id| id.sequence_number == number)) => {}
+        }
+    };
+    parks(&mut member, &cluster, 2).await;
+    let skip =
+        |sequence_number| v1::SkipEventRequest { group: GROUP.to_owned(), persistence_id: "bad".to_owned(), sequence_number };
+    assert_eq!(reason(consumers(&cluster, 1).skip(skip(3)).await), Reason::NotFound);
+    consumers(&cluster, 1).skip(skip(2)).await.expect("skips");
+    parks(&mut member, &cluster, 4).await;
+    write(&cluster, "bad", [tagged(3_006)]).await;
+    write(&cluster, "good", [tagged(1)]).await;
+    assert_eq!(member.take(1).await, seen([("good", &[1])]));
+    member.leave().await;
+
+    let retry = |id: &str| v1::RetryParkedRequest { group: GROUP.to_owned(), persistence_id: id.to_owned() };
+    assert_eq!(consumers(&cluster, 1).retry(retry("good")).await.expect("responds").into_inner().released, 0);
+    cluster.kill(1);
+    cluster.start_all().await;
+    assert_eq!(until_finished(&cluster).await.parked[0].error, "poison");
+    assert_eq!(consumers(&cluster, 1).retry(retry("")).await.expect("responds").into_inner().released, 1);
+    let mut member = Member::join(&cluster, 1, 0).await;
+    assert_eq!(member.take(1).await, seen([("bad", &[4])]));
+    assert_eq!(member.take(1).await["bad"], Vec::from_iter(5..=3_004));
+    assert_eq!(member.take(1).await, seen([("bad", &[3_006])]));
+}
+
+#[tokio::test]
+async fn deleted_events_are_counted_and_never_delivered() {
+    for tag in ["", "red"] {
+        let cluster = Cluster::bootstrap_stable(1, 1).await;
+        write(&cluster, "hidden", [tagged(1), tagged(2)]).await;
+        delete(&cluster, "hidden", 1, false).await;
+        write(&cluster, "buffered", [tagged(1)]).await;
+        create(&cluster, GroupSettings { tag: tag.to_owned(), ..GroupSettings::default() }).await;
+        until(&cluster, "the first page is read", |group| (group.lag_events, group.deleted_events) == (2, 1)).await;
+        write(&cluster, "unread", [tagged(1), tagged(2)]).await;
+        write(&cluster, "unread", [tagged(3)]).await;
+        let read = until(&cluster, "the rest is counted", |group| group.lag_events == 5).await;
+        delete(&cluster, "buffered", 1, true).await;
+        delete(&cluster, "unread", 2, true).await;
+        until(&cluster, "the buffer is stale", |group| group.lag_millis > read.lag_millis + 1_100).await;
+
+        let mut member = Member::join(&cluster, 1, 0).await;
+        assert_eq!(member.take(2).await, seen([("hidden", &[2]), ("unread", &[3])]), "tag {tag:?}");
+        assert_eq!(until_finished(&cluster).await.deleted_events, 4, "tag {tag:?}");
+    }
+}
+
+#[tokio::test]
+async fn write_that_is_larger_than_a_page_arrives_whole() {
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
+    write(&cluster, "small", [event(1, b"x")]).await;
+    write(&cluster, "large", (1..=10_000).map(|number| event(number, &[7; 300]))).await;
+    create(&cluster, GroupSettings::default()).await;
+    let mut member = Member::join(&cluster, 1, 0).await;
+    assert_eq!(member.take(1).await, seen([("small", &[1])]));
+    assert_eq!(member.take(1).await["large"], Vec::from_iter(1..=10_000));
+}
+
+#[tokio::test]
+async fn groups_are_created_once_moved_and_deleted_from_any_node() {
+    let cluster = Cluster::bootstrap_stable(3, 2).await;
+    let shard = Slice::of(&PersistenceId::new(GROUP).expect("is valid")).shard(2).0;
+    let node = cluster.follower(shard).await;
+    let mut client = consumers(&cluster, node);
+    write(&cluster, "a", [event(1, b"x")]).await;
+    let second = cairn_testkit::stored(&cluster.write("a", 2, b"x").await).timestamp_micros;
+    let start = |kind| Some(v1::GroupStart { kind: Some(kind) });
+    let request = v1::CreateGroupRequest { group: GROUP.to_owned(), settings: None, start: start(group_start::Kind::Now(true)) };
+    assert!(eventually("the group is created", async || client.create(request.clone()).await.ok()).await.into_inner().created);
+    assert!(!client.create(request.clone()).await.expect("exists").into_inner().created);
+    let other = Some(GroupSettings { attempts_max: 9, ..GroupSettings::default() });
+    assert_eq!(reason(client.create(v1::CreateGroupRequest { settings: other, ..request.clone() }).await), Reason::Conflict);
+    assert_eq!(reason(client.create(v1::CreateGroupRequest { group: "a b".to_owned(), ..request }).await), Reason::Invalid);
+
+    write(&cluster, "a", [event(3, b"x")]).await;
+    let mut member = Member::join(&cluster, node, 0).await;
+    assert_eq!(member.take(1).await, seen([("a", &[3])]));
+    for (to, expected) in [(group_start::Kind::Beginning(true), &[1, 2, 3][..]), (group_start::Kind::TimeMicros(second), &[2, 3])]
+    {
+        client.seek(v1::SeekGroupRequest { group: GROUP.to_owned(), to: start(to) }).await.expect("moves");
+        assert_eq!(reason(member.next().await), Reason::Unavailable);
+        member = Member::join(&cluster, node, 0).await;
+        assert_eq!(member.take(expected.len()).await, seen([("a", expected)]));
+    }
+    member.send(Kind::Ack(99));
+    assert_eq!(reason(member.next().await), Reason::Invalid);
+
+    let delete = v1::DeleteGroupRequest { group: GROUP.to_owned() };
+    client.delete(delete.clone()).await.expect("deletes");
+    assert_eq!(reason(client.delete(delete).await), Reason::NotFound);
+    assert_eq!(client.list(v1::ListGroupsRequest::default()).await.expect("lists").into_inner().groups, []);
+    let join = Join { group: GROUP.to_owned(), ..Join::default() };
+    assert_eq!(reason(Member::try_join(&cluster, node, join).await.map(drop)), Reason::NotFound);
+}

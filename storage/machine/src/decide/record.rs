@@ -1,0 +1,67 @@
+//! Records: small values beside the journals, replaced by compare-and-swap.
+
+use super::unchanged;
+use crate::change::{Change, Decision, ShardState};
+use crate::command::{PutRecord, record_digest};
+use crate::limits::RECORDS_MAX;
+use crate::reply::{RecordReply, Reply};
+
+pub(super) fn decide(shard: &ShardState, put: &PutRecord) -> Decision {
+    let stored = shard.records.get(&put.key);
+    // A retry, or a change that has the same effect.
+    if stored == put.value.as_ref() {
+        return unchanged(Reply::PutRecord(RecordReply::Stored));
+    }
+    if stored.map(record_digest) != put.replaces {
+        return unchanged(Reply::PutRecord(RecordReply::Changed));
+    }
+    if stored.is_none() && shard.records.len() >= RECORDS_MAX {
+        return unchanged(Reply::PutRecord(RecordReply::Full));
+    }
+    let change = Change::PutRecord { key: put.key.clone(), value: put.value.clone() };
+    Decision { reply: Reply::PutRecord(RecordReply::Stored), changes: vec![change] }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::PersistenceId;
+
+    fn put(shard: &mut ShardState, key: &str, old: Option<&'static str>, new: Option<&'static str>) -> RecordReply {
+        let put = PutRecord::new(PersistenceId::new(key).expect("is valid"), old.map(Bytes::from).as_ref(), new.map(Bytes::from));
+        let Decision { reply: Reply::PutRecord(reply), changes } = decide(shard, &put) else { panic!("another reply") };
+        changes.iter().for_each(|change| shard.apply(change));
+        reply
+    }
+
+    #[test]
+    fn record_changes_only_from_the_value_that_was_read() {
+        let mut shard = ShardState::default();
+        for (old, new, reply, stored) in [
+            (None, Some("a"), RecordReply::Stored, Some("a")),
+            (None, Some("a"), RecordReply::Stored, Some("a")),
+            (None, Some("b"), RecordReply::Changed, Some("a")),
+            (Some("a"), Some("b"), RecordReply::Stored, Some("b")),
+            (Some("a"), Some("c"), RecordReply::Changed, Some("b")),
+            (Some("a"), None, RecordReply::Changed, Some("b")),
+            (Some("b"), None, RecordReply::Stored, None),
+            (Some("b"), Some("c"), RecordReply::Changed, None),
+        ] {
+            assert_eq!(put(&mut shard, "key", old, new), reply, "{old:?} to {new:?}");
+            assert_eq!(shard.records.values().next(), stored.map(Bytes::from).as_ref());
+        }
+        assert_eq!(shard, ShardState::default(), "no position or journal is used");
+    }
+
+    #[test]
+    fn full_shard_still_replaces_and_deletes_records() {
+        let mut shard = ShardState::default();
+        (0..RECORDS_MAX).for_each(|key| assert_eq!(put(&mut shard, &key.to_string(), None, Some("a")), RecordReply::Stored));
+        assert_eq!(put(&mut shard, "new", None, Some("a")), RecordReply::Full);
+        assert_eq!(put(&mut shard, "0", Some("a"), Some("b")), RecordReply::Stored);
+        assert_eq!(put(&mut shard, "1", Some("a"), None), RecordReply::Stored);
+        assert_eq!(put(&mut shard, "new", None, Some("a")), RecordReply::Stored);
+    }
+}
