@@ -259,3 +259,30 @@ tests:
             exp_annotations:
               summary: Prometheus knows no backup agent
               description: The cluster is not backed up, or its backup is unmonitored. Check the agent and the scrape job "cairn-backup".
+
+  - name: a consumer group's lag is reported although its coordinator moves, and so are parked ids
+    interval: 1m
+    input_series:
+      - series: cairn_consumer_lag_seconds{job="cairn", instance="one", group="billing"}
+        values: 0x4 600x6 stale
+      - series: cairn_consumer_lag_seconds{job="cairn", instance="two", group="billing"}
+        values: _x11 600x20
+      - series: cairn_consumer_parked_ids{job="cairn", instance="two", group="billing"}
+        values: 0x14 2x10
+    alert_rule_test:
+      - { eval_time: 12m, alertname: CairnConsumerLag, exp_alerts: [] }
+      - { eval_time: 12m, alertname: CairnConsumerParked, exp_alerts: [] }
+      - eval_time: 17m
+        alertname: CairnConsumerLag
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cairn, group: billing }
+            exp_annotations:
+              summary: Consumer group billing is 10m 0s behind
+              description: Run `cairn consumer show` for its members and last error (consumers.md).
+      - eval_time: 17m
+        alertname: CairnConsumerParked
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cairn, group: billing }
+            exp_annotations:
+              summary: Consumer group billing has 2 parked ids
+              description: Their events wait, and the group stops at its limit. Fix the cause, then run `cairn consumer retry` or `skip` (consumers.md).

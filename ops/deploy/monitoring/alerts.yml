@@ -192,6 +192,26 @@ groups:
           summary: "The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: Replace tls.cert_file and its key. The node reloads them (security.md, "Reloaded files").
 
+  - name: cairn-consumers
+    rules:
+      # A group's series move to another node with its coordinator.
+      - alert: CairnConsumerLag
+        expr: max by (job, group) (cairn_consumer_lag_seconds) > 300
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Consumer group {{ $labels.group }} is {{ $value | humanizeDuration }} behind"
+          description: Run `cairn consumer show` for its members and last error (consumers.md).
+
+      - alert: CairnConsumerParked
+        expr: max by (job, group) (cairn_consumer_parked_ids) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "Consumer group {{ $labels.group }} has {{ $value }} parked ids"
+          description: Their events wait, and the group stops at its limit. Fix the cause, then run `cairn consumer retry` or `skip` (consumers.md).
+
   - name: cairn-backup
     rules:
       - alert: CairnRestorePointOld
