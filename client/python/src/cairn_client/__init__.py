@@ -1,0 +1,34 @@
+"""A client for Cairn. `Client` blocks, and `AsyncClient` has the same calls for asyncio."""
+
+from ._batch import Batch
+from ._blocking import Client, Consumer, Groups
+from ._client import AsyncClient
+from ._consumer import AsyncConsumer
+from ._errors import CairnError, ConflictError, UnknownOutcomeError
+from ._events import Event, NewEvent, Payload
+from ._groups import AsyncGroups, BlockedJournal, Group, GroupMember
+from ._read import Reading
+from ._snapshots import Snapshot
+from ._subscribe import Page
+
+__all__ = [
+    "AsyncClient",
+    "AsyncConsumer",
+    "AsyncGroups",
+    "Batch",
+    "BlockedJournal",
+    "CairnError",
+    "Client",
+    "ConflictError",
+    "Consumer",
+    "Event",
+    "Group",
+    "GroupMember",
+    "Groups",
+    "NewEvent",
+    "Page",
+    "Payload",
+    "Reading",
+    "Snapshot",
+    "UnknownOutcomeError",
+]

@@ -1,0 +1,93 @@
+"""Events as the application writes and reads them."""
+
+from collections.abc import Collection
+from dataclasses import KW_ONLY, dataclass
+from datetime import datetime
+
+from ._proto import common_pb2 as common
+from ._times import from_micros
+
+
+@dataclass(frozen=True, slots=True)
+class Payload:
+    """A serialized value. Cairn returns all three fields as they were written."""
+
+    data: bytes
+    manifest: str = ""
+    serializer_id: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class NewEvent:
+    """An event to append. The manifest usually names its type."""
+
+    data: bytes
+    _: KW_ONLY
+    manifest: str = ""
+    serializer_id: int = 0
+    tags: Collection[str] = ()
+    metadata: Payload | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """A stored event."""
+
+    persistence_id: str
+    sequence_number: int
+    data: bytes
+    manifest: str
+    serializer_id: int
+    adapter_manifest: str
+    tags: frozenset[str]
+    metadata: Payload | None
+    time: datetime
+    writer_id: str
+    write_first: int
+    """The first sequence number of its atomic write."""
+    deleted: bool
+
+
+def encode_payload(payload: Payload | NewEvent | None) -> common.Payload | None:
+    if payload is None:
+        return None
+    return common.Payload(data=payload.data, manifest=payload.manifest, serializer_id=payload.serializer_id)
+
+
+def decode_payload(payload: common.Payload) -> Payload:
+    return Payload(payload.data, payload.manifest, payload.serializer_id)
+
+
+def encode_event(event: NewEvent | bytes, sequence_number: int) -> common.Event:
+    if not isinstance(event, NewEvent):
+        event = NewEvent(event)
+    if not isinstance(event.data, bytes):
+        raise TypeError(
+            f"an event is bytes or a NewEvent of bytes, not {type(event.data).__name__}: serialize each as one argument"
+        )
+    if isinstance(event.tags, str):
+        raise TypeError(f"tags is a collection of strings: use [{event.tags!r}]")
+    # Sorted, so that a repeated append is identical in another process too.
+    tags = sorted(set(event.tags))
+    return common.Event(
+        sequence_number=sequence_number, payload=encode_payload(event), tags=tags, metadata=encode_payload(event.metadata)
+    )
+
+
+def decode_event(persistence_id: str, stored: common.StoredEvent) -> Event:
+    event = stored.event
+    payload = event.payload
+    return Event(
+        persistence_id=persistence_id,
+        sequence_number=event.sequence_number,
+        data=payload.data,
+        manifest=payload.manifest,
+        serializer_id=payload.serializer_id,
+        adapter_manifest=event.adapter_manifest,
+        tags=frozenset(event.tags),
+        metadata=decode_payload(event.metadata) if event.HasField("metadata") else None,
+        time=from_micros(stored.timestamp_micros),
+        writer_id=stored.writer_id,
+        write_first=stored.write_first,
+        deleted=stored.deleted,
+    )
