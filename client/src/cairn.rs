@@ -1,5 +1,6 @@
 //! The client handle and its builder.
 
+mod groups;
 mod positions;
 mod write_batch;
 

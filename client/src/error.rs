@@ -126,6 +126,12 @@ pub enum Error {
         /// Why the change is unsafe.
         message: String,
     },
+    /// A change to a consumer group was rejected: the group exists with other settings, or a limit is reached.
+    #[error("rejected: {message}")]
+    Rejected {
+        /// Names the cause and the remedy.
+        message: String,
+    },
     /// The client and the node did not accept each other's credentials: a token, a certificate or the use of TLS. The command was
     /// not applied. Retrying does not help until the configuration changes.
     #[error("not authenticated: {message}")]

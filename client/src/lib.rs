@@ -8,6 +8,7 @@
 //! - [`Replay`] reads stored events, and [`Follow`] subscribes to new ones.
 //! - [`Read`] reads a journal backward, or its last events.
 //! - [`Subscription`] streams the events of all journals, with one offset to resume from.
+//! - [`Consumer`] is a member of a consumer [`Group`], which shares events among processes and keeps their progress.
 //! - [`memory`] provides an in-memory cluster for unit tests.
 //!
 //! `examples/hello.rs` is a complete program in ten lines.
@@ -34,8 +35,10 @@ mod backup;
 mod cairn;
 mod client;
 mod cluster;
+mod consume;
 mod error;
 mod follow;
+mod group;
 mod journal;
 mod limits;
 mod listing;
@@ -64,8 +67,10 @@ pub use cairn_machine::{
     WriteReply, WriterEpoch, WriterId,
 };
 pub use cluster::Cluster;
+pub use consume::{Batch, ConsumeRequest, ConsumedJournal, Consumer};
 pub use error::Error;
 pub use follow::{Follow, FollowShard, FollowShardRequest, InShard, ShardEvent};
+pub use group::{Group, GroupStart, NewGroup};
 pub use journal::{Deletion, Journal, Transfer};
 pub use listing::Journals;
 pub use offset::SubscriptionOffset;

@@ -1,10 +1,12 @@
 //! An in-memory cluster for unit tests: the real state machine and the real client, without processes, ports or files.
 //!
-//! The whole client API is served over in-process connections, so tests exercise production code. Faults can be injected. The
+//! The client API is served over in-process connections, so tests exercise production code. Faults can be injected. The
 //! differences from a real cluster are:
 //!
 //! - There is no durability or consensus. All nodes share one state, and no quorum is required.
 //! - The leader changes only through [`MemoryCairn::lead`]. Membership changes and leadership transfers are rejected.
+//! - There are no consumer groups: their calls fail with [`Error::Invalid`](crate::Error::Invalid). Test a consumer against an
+//!   embedded node of `cairn-node`.
 //! - The clock is Tokio's, and starts at 2023-11-14 22:13:20 UTC with the first command. With a paused clock, timestamps are the
 //!   same in every run.
 //!
@@ -21,6 +23,7 @@
 
 mod cluster_service;
 mod cluster_state;
+mod consumers_service;
 mod journal_service;
 mod network;
 mod responses;

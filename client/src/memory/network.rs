@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use cairn_api::MESSAGE_BYTES_MAX;
 use cairn_api::v1::cluster_server::ClusterServer;
+use cairn_api::v1::consumers_server::ConsumersServer;
 use cairn_api::v1::journal_server::JournalServer;
 use cairn_api::v1::snapshots_server::SnapshotsServer;
 use cairn_api::v1::streams_server::StreamsServer;
@@ -13,6 +14,7 @@ use tonic::transport::Server;
 
 use super::cluster_service::ClusterService;
 use super::cluster_state::ClusterState;
+use super::consumers_service::ConsumersService;
 use super::journal_service::JournalService;
 use super::snapshot_service::SnapshotService;
 use super::streams_service::StreamsService;
@@ -53,6 +55,7 @@ async fn serve(cluster: Arc<ClusterState>, node: u16, connection: DuplexStream) 
         .add_service(SnapshotsServer::new(snapshots).max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(StreamsServer::new(streams))
         .add_service(ClusterServer::new(cluster_service))
+        .add_service(ConsumersServer::new(ConsumersService))
         .serve_with_incoming(one)
         .await;
     if let Err(error) = served {

@@ -19,6 +19,7 @@ use std::time::Duration;
 use cairn_api::v1::addresses_client::AddressesClient;
 use cairn_api::v1::backup_client::BackupClient;
 use cairn_api::v1::cluster_client::ClusterClient;
+use cairn_api::v1::consumers_client::ConsumersClient;
 use cairn_api::v1::erasure_client::ErasureClient;
 use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::pipeline_response::response;
@@ -184,7 +185,7 @@ impl Node {
     }
 
     /// Wraps `message` in a request that carries the attempt timeout.
-    fn unary_request<M>(&self, message: M) -> tonic::Request<M> {
+    pub(crate) fn unary_request<M>(&self, message: M) -> tonic::Request<M> {
         let mut request = tonic::Request::new(message);
         request.set_timeout(self.attempt_timeout);
         request
@@ -214,9 +215,23 @@ impl Node {
 
     /// Returns a client for a subscription to all shards. Hold the permit, if there is one, for the lifetime of the stream.
     pub(crate) fn subscriptions(&self) -> (StreamsClient<RpcChannel>, Option<OwnedSemaphorePermit>) {
+        let (channel, permit) = self.widest_follows();
+        (StreamsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX), permit)
+    }
+
+    /// Like [`Self::subscriptions`], for a member of a consumer group.
+    pub(crate) fn consumers(&self) -> (ConsumersClient<RpcChannel>, Option<OwnedSemaphorePermit>) {
+        let (channel, permit) = self.widest_follows();
+        (ConsumersClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX), permit)
+    }
+
+    fn widest_follows(&self) -> (RpcChannel, Option<OwnedSemaphorePermit>) {
         let permit = self.wide_follow_permits.clone().try_acquire_owned().ok();
-        let calls = if permit.is_some() { &self.wide_follows } else { &self.follows };
-        (StreamsClient::new(calls.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX), permit)
+        (if permit.is_some() { &self.wide_follows } else { &self.follows }.clone(), permit)
+    }
+
+    pub(crate) fn groups(&self) -> ConsumersClient<RpcChannel> {
+        ConsumersClient::new(self.calls.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     pub(crate) fn snapshots(&self) -> SnapshotsClient<RpcChannel> {

@@ -3,6 +3,7 @@
 mod admission;
 mod cluster;
 mod common;
+mod consumers;
 mod deadlines;
 mod fallback;
 mod history_changes;
