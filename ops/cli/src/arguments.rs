@@ -10,7 +10,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::client::credentials;
 use crate::commands::{
-    auth, backup, bench, certs, cluster, config, context, demo, dev, journal, manual, migrate, node, restore, snapshot,
+    auth, backup, bench, certs, cluster, config, consumer, context, demo, dev, journal, manual, migrate, node, restore, snapshot,
 };
 use crate::exit;
 use crate::global_options::GlobalOptions;
@@ -29,7 +29,7 @@ const OPTIONS_HELP: &str = "      --endpoints <HOST:PORT>  Nodes, comma-separate
 
 /// A denser layout than clap's, so that the list of commands fits one screen.
 fn help_template() -> String {
-    let commands = "{about}\n{usage-heading} {usage} | --help | --version\nCommands:\n{subcommands}";
+    let commands = "{about}\n{usage-heading} {usage} | completions <SHELL> | --help | --version\nCommands:\n{subcommands}";
     [commands, credentials::HELP, OPTIONS_HELP, exit::HELP].join("\n")
 }
 
@@ -69,7 +69,7 @@ impl Arguments {
         let mut commands = options.iter().fold(Self::command(), without);
         // The list of commands must fit one screen.
         commands.build();
-        commands = commands.mut_subcommand("help", |help| help.hide(true));
+        commands = ["help", "completions"].iter().fold(commands, |all, name| all.mut_subcommand(name, |one| one.hide(true)));
         let matches = commands.try_get_matches_from_mut(line).map_err(quoting_safely)?;
         let mut arguments = Self::from_arg_matches(&matches)?;
         arguments.options.normalize_endpoints();
@@ -150,6 +150,9 @@ pub enum Command {
     /// Save, load, show, list, delete, import and export snapshots.
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Manage consumer groups, and feed their events to a command.
+    #[command(subcommand)]
+    Consumer(consumer::ConsumerCommand),
     /// Copy from PostgreSQL, and convert the offsets of projections.
     #[command(subcommand)]
     Migrate(migrate::MigrateCommand),
@@ -181,7 +184,7 @@ impl Command {
     pub fn handles_signals(&self) -> bool {
         use snapshot::SnapshotCommand::{Import, Save};
         matches!(self, Self::Demo(_) | Self::Dev(_) | Self::Node(_) | Self::Snapshot(Save(_) | Import { .. }))
-            || matches!(self, Self::Backup(backup::BackupCommand::Run(_)))
+            || matches!(self, Self::Backup(backup::BackupCommand::Run(_)) | Self::Consumer(consumer::ConsumerCommand::Run(_)))
     }
 
     /// Whether the command connects to a cluster that a context may name.
@@ -197,6 +200,7 @@ impl Command {
             Self::Context(context::ContextCommand::Add { .. }) => &[CONTEXT, "deadline"],
             Self::Context(_) => &["endpoints", "deadline"],
             Self::Restore(_) | Self::Backup(backup::BackupCommand::Ls(_) | backup::BackupCommand::Verify(_)) => &["endpoints"],
+            Self::Consumer(_) => &[],
             Self::Backup(_) | Self::Cluster(_) | Self::Journal(_) | Self::Snapshot(_) | Self::Migrate(_) | Self::Bench(_) => &[],
         };
         let mut unused = unused.to_vec();

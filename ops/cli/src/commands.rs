@@ -6,6 +6,7 @@ pub(crate) mod bench;
 pub(crate) mod certs;
 pub(crate) mod cluster;
 pub(crate) mod config;
+pub(crate) mod consumer;
 pub(crate) mod context;
 pub(crate) mod demo;
 pub(crate) mod dev;

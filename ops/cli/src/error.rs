@@ -95,6 +95,7 @@ fn exit_of_client(error: &Error) -> Exit {
         Error::Invalid { .. } | Error::Rewind { .. } => Exit::Input,
         Error::Unauthenticated { .. } | Error::Denied { .. } => Exit::Input,
         Error::Conflict { .. } | Error::Fenced { .. } | Error::TooMany { .. } | Error::Unsafe { .. } => Exit::Rejected,
+        Error::Rejected { .. } => Exit::Rejected,
         Error::Unavailable { .. }
         | Error::ReadOnly { .. }
         | Error::EpochMoved { .. }

@@ -20,7 +20,7 @@ pub enum Exit {
     Unavailable = 5,
     /// The outcome is unknown. The request may still be applied.
     Unknown = 6,
-    /// No such snapshot, shard, archive or restore point.
+    /// No such snapshot, shard, consumer group, parked id, archive or restore point.
     NotFound = 7,
     /// Stored data is corrupt, or was deleted during the read.
     Corrupt = 8,

@@ -41,8 +41,8 @@ fn main() -> ExitCode {
 }
 
 fn start(arguments: &mut Arguments) -> anyhow::Result<()> {
-    // Libraries create the files of the state store and of archives, and set no modes.
-    if !matches!(arguments.command, Command::ManPages { .. }) {
+    // Libraries create the files of the state store and of archives, and set no modes. A consumer's command would inherit the mask.
+    if !matches!(arguments.command, Command::ManPages { .. } | Command::Consumer(_)) {
         rustix::process::umask(Mode::RWXG | Mode::RWXO);
     }
     if arguments.command.uses_context() {
@@ -75,6 +75,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         Command::Cluster(cluster) => commands::cluster::run(cluster, options).await,
         Command::Journal(journal) => commands::journal::run(journal, options).await,
         Command::Snapshot(snapshot) => commands::snapshot::run(snapshot, options).await,
+        Command::Consumer(consumer) => commands::consumer::run(consumer, options).await,
         Command::Migrate(migrate) => commands::migrate::run(migrate, options).await,
         Command::Backup(backup) => commands::backup::run(backup, options).await,
         Command::Restore(restore) => commands::restore::run(restore, options).await,

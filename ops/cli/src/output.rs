@@ -145,6 +145,12 @@ pub fn escape_lines(text: &str) -> Cow<'_, str> {
     escape(text, |c| c != '\n' && is_unsafe(c), |c| c.escape_default().to_string())
 }
 
+/// Quotes a word for a POSIX shell, if it needs it.
+pub fn shell_quoted(word: &str) -> String {
+    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=,@+".contains(c));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
 /// Escapes the unsafe characters that JSON allows in a string.
 pub fn escape_json(json: &str) -> Cow<'_, str> {
     // Exports pass through here. Each of those characters starts with one of these bytes.
@@ -183,5 +189,13 @@ mod tests {
         for (table, lines) in [(rows, 2), (record, 1)] {
             assert!(table.contains(shown) && table.lines().count() == lines, "{table:?}");
         }
+    }
+
+    #[test]
+    fn only_words_with_shell_syntax_are_quoted() {
+        assert_eq!(
+            ["--set", "a.b=/c:1", "my dir", "it's", "x=[]"].map(shell_quoted),
+            ["--set", "a.b=/c:1", "'my dir'", r"'it'\''s'", "'x=[]'"]
+        );
     }
 }

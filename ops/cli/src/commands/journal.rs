@@ -5,7 +5,7 @@ mod import_export;
 mod query;
 mod read;
 mod tail_shard;
-mod view;
+pub(super) mod view;
 
 use cairn_client::{Deletion, Listing};
 use cairn_machine::SequenceNumber;

@@ -10,6 +10,7 @@ mod bad_input;
 mod commands;
 mod config;
 mod console;
+mod consumers;
 mod contexts;
 mod demo;
 mod directory_sync;

@@ -7,7 +7,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use crate::commands::config::SettingsArguments;
-use crate::output::Format;
+use crate::output::{Format, shell_quoted};
 
 #[derive(Serialize)]
 struct Report<'a> {
@@ -53,8 +53,8 @@ pub(super) fn print(restored: &Restored, dir: &Path, arguments: &SettingsArgumen
     let journals: u64 = report.shards.iter().map(|shard| shard.journals).sum();
     // The shell refuses to run the command until the variables are set.
     let secrets = report.secret_variables.iter().map(|name| format!("{name}=\"${{{name}:?}}\""));
-    let start: Vec<_> = secrets.chain(report.start.iter().map(|word| quoted(word))).collect();
-    let (start, endpoint) = (start.join(" "), quoted(settings.client_address()));
+    let start: Vec<_> = secrets.chain(report.start.iter().map(|word| shell_quoted(word))).collect();
+    let (start, endpoint) = (start.join(" "), shell_quoted(settings.client_address()));
     let steps = if discovers {
         format!(
             "\
@@ -119,12 +119,6 @@ fn without_secrets(flags: Vec<String>) -> (Vec<String>, Vec<&'static str>) {
     (kept, variables)
 }
 
-/// Quotes a word for a POSIX shell, if it needs it.
-fn quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=,@+".contains(c));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -136,13 +130,5 @@ mod tests {
         let (kept, variables) = without_secrets(flags.map(str::to_owned).into());
         assert_eq!(kept, ["--insecure", "--set", "a=b", "--set", "cluster.shards=2"]);
         assert_eq!(variables, ["CAIRN_CLUSTER__SECRET", "CAIRN_CLUSTER__SECRET_ACCEPTED"]);
-    }
-
-    #[test]
-    fn only_words_with_shell_syntax_are_quoted() {
-        assert_eq!(
-            ["--set", "a.b=/c:1", "my dir", "it's", "x=[]"].map(quoted),
-            ["--set", "a.b=/c:1", "'my dir'", r"'it'\''s'", "'x=[]'"]
-        );
     }
 }
