@@ -97,8 +97,7 @@ impl<'a> Store<'a> {
                     }
                     // A placeholder of this batch removed the write, so the retry of the batch did not recognize it.
                     let removes = |other: &ImportedWrite| {
-                        sent[0].sequence_number <= other.marks.removed_to
-                            && other.write.persistence_id == write.persistence_id
+                        sent[0].sequence_number <= other.marks.removed_to && other.write.persistence_id == write.persistence_id
                     };
                     if *outcome == WriteOutcome::Refused(Refusal::Forgotten) && requests.iter().any(removes) {
                         self.run.totals.borrow_mut().stored += count;

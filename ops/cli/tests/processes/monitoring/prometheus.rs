@@ -35,8 +35,13 @@ fn real_output(root: &ClusterDir) -> [String; 2] {
     cluster.ready();
     let http = format!("127.0.0.1:{}", cairn_bench::free_ports(1).expect("a port")[0]);
     let _agent = Archive::in_directory(&cluster.dir.join("archive")).start_agent(&cluster, &["--listen-http", &http]);
+    wait_for("a consumer group exists", || (cluster.run(&["consumer", "create", "billing"]).code == 0).then_some(()));
     make_leader(&cluster, 1);
-    let is_complete = |text: &String| text.contains("cairn_replication_lag_entries") && text.contains("cairn_clock_skew_seconds");
+    let is_complete = |text: &String| {
+        ["cairn_replication_lag_entries", "cairn_clock_skew_seconds", "cairn_consumer_members"]
+            .iter()
+            .all(|name| text.contains(name))
+    };
     [wait_for("the node has sampled its peers", || Some(metrics(&cluster, 1)).filter(is_complete)), scrape(&http)]
 }
 
