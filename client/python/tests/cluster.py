@@ -74,7 +74,9 @@ class Cluster:
                 dev.terminate()
                 dev.communicate()
         self.endpoints = line.strip().split("CAIRN_ENDPOINTS=")[1].split(",")
-        self.nodes = {number: start_node(directory / f"node-{number}.toml") for number in range(1, nodes + 1)}
+        # A leader that moves by itself would repeat the batches of a test that expects each once.
+        steady = "--set=raft.spread_leaders=false"
+        self.nodes = {number: start_node(directory / f"node-{number}.toml", steady) for number in range(1, nodes + 1)}
 
     def __enter__(self):
         eventually(lambda: all((status := self._status(address)) and not status.not_ready for address in self.endpoints))

@@ -2,12 +2,14 @@
 
 import asyncio
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import pytest
 
 from cairn_client import AsyncClient, CairnError, ConflictError
+from cairn_client._operation import LIVE_SILENCE_SECONDS
 from cluster import eventually
 from proxy import lose_response
 
@@ -117,6 +119,24 @@ def test_blocking_handler_leaves_the_event_loop_free(cluster, cairn, group):
 
     assert [(member.name, member.unanswered_batches) for member in asyncio.run(consume())] == [("busy", 1)]
     assert cairn.groups.get(group).lag_events == 0
+
+
+def test_members_stay_while_they_block_for_longer_than_a_node_may_be_silent(cluster, cairn, name):
+    groups = [f"{name}-blocking", f"{name}-asyncio"]
+    for group in groups:
+        cairn.groups.create(group, prefix=name, ack_timeout=600)
+    cairn.append(name, b"first", after=0)
+    cairn.append(name, b"second", after=1)
+
+    async def consume(blocking):
+        async with AsyncClient(cluster.endpoints) as client, client.consume(groups[1], batch_events_max=1) as asynchronous:
+            with next(blocking) as first, await anext(asynchronous) as other_first:
+                time.sleep(LIVE_SILENCE_SECONDS + 1)  # noqa: ASYNC251
+            return [(first, next(blocking)), (other_first, await anext(asynchronous))]
+
+    with cairn.consume(groups[0], batch_events_max=1) as blocking:
+        for first, second in asyncio.run(consume(blocking)):
+            assert (data_of(second), second.epoch) == ([b"second"], first.epoch)
 
 
 def test_cancelled_member_keeps_its_answers(cluster, cairn, group):

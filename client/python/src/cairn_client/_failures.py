@@ -55,6 +55,9 @@ def of_status(error: grpc.aio.AioRpcError) -> AttemptError:
     match error.code():
         case grpc.StatusCode.DEADLINE_EXCEEDED:
             return interrupted("no response in time", timed_out=True)
+        case grpc.StatusCode.INTERNAL if text == "Internal error from Core":
+            # gRPC replaces the node's status with this if a write meets the end of the stream.
+            return interrupted("the stream ended while the client was sending")
         case grpc.StatusCode.UNAUTHENTICATED:
             return refused(common.REASON_UNAUTHENTICATED, text)
         case grpc.StatusCode.UNIMPLEMENTED:
