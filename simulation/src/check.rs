@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod exits;
 pub(crate) mod final_reads;
 mod finished_run;
+pub(crate) mod groups;
 mod h1_vacuity;
 pub(crate) mod history;
 pub(crate) mod index;

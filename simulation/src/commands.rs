@@ -103,8 +103,11 @@ pub(crate) struct DeterminismArguments {
     /// Also runs a continuous backup in each seed.
     #[arg(long)]
     backup: bool,
+    /// Also runs consumer groups in each seed.
+    #[arg(long)]
+    groups: bool,
     /// Starts the nodes of each seed from a peer list.
-    #[arg(long, conflicts_with = "backup")]
+    #[arg(long, conflicts_with_all = ["backup", "groups"])]
     discovery: bool,
     /// Only prints the traces, after the warm-up runs.
     #[arg(long, hide = true)]

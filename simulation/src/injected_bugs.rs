@@ -16,6 +16,7 @@ mod clocks;
 mod discovery;
 mod engine;
 mod files;
+mod groups;
 mod log;
 mod read_index;
 mod reads;
@@ -32,6 +33,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use backup::{agent_source, restore_state_machine};
 pub(crate) use client::{freshness, reported_outcome, shows};
 pub(crate) use files::restore_files;
+pub(crate) use groups::consumed;
 pub(crate) use wire::connect as connect_over_bad_wire;
 
 use engine::UndoLog;
@@ -240,6 +242,14 @@ bugs! {
         "A node does not check whose WAL and state store it has.",
     PeerClocksIgnored "peer-clocks-ignored" ["T1" "T2"]
         "A node ignores its peers' clocks, and dates entries and restore points by its own.",
+    GroupTakeoverLost "group-takeover-lost" ["G1"]
+        "A group's record accepts no coordinator after its first.",
+    BatchReordered "batch-reordered" ["G2"]
+        "In some batches of a group, an id's first event comes last.",
+    ProgressAhead "progress-ahead" ["G3"]
+        "A group's record is stored with the positions that were read as its progress.",
+    AssignmentKeepsEpoch "assignment-keeps-epoch" ["G4"]
+        "Slices move between a group's members within one assignment epoch.",
 }
 
 impl Bug {
@@ -251,6 +261,11 @@ impl Bug {
     /// Whether only a backup shows the bug.
     pub fn needs_backup(self) -> bool {
         ["B1", "B2", "B3", "B4", "B5", "B6"].into_iter().any(|property| self.is_caught_by(property))
+    }
+
+    /// Whether only a consumer group shows the bug.
+    pub fn needs_groups(self) -> bool {
+        ["G1", "G2", "G3", "G4", "G5"].into_iter().any(|property| self.is_caught_by(property))
     }
 
     /// Whether only bootstrap or self-repair shows the bug.
@@ -334,6 +349,21 @@ mod tests {
         assert_eq!(violation(1, None), None);
         // This one needs a deposed leader, and is left to the harness.
         for bug in Bug::ALL.iter().copied().filter(|bug| bug.needs_backup() && *bug != Bug::MarkLeaderUnconfirmed) {
+            let is_caught = |seed| violation(seed, Some(bug)).is_some_and(|violation| bug.is_caught_by(violation.property));
+            assert!((1..=10).any(is_caught), "{}", bug.name());
+        }
+    }
+
+    #[test]
+    fn short_run_with_groups_passes_and_its_bugs_are_caught() {
+        let violation = |seed, bug| {
+            let plan =
+                Plan { bug, groups: true, faults: Vec::new(), faults_end: Duration::from_secs(10), ..Plan::generate(seed) };
+            crate::simulator::report_of(plan).violation
+        };
+        assert_eq!(violation(1, None), None);
+        // This one needs a change of leader, and is left to the harness.
+        for bug in Bug::ALL.iter().copied().filter(|bug| bug.needs_groups() && *bug != Bug::GroupTakeoverLost) {
             let is_caught = |seed| violation(seed, Some(bug)).is_some_and(|violation| bug.is_caught_by(violation.property));
             assert!((1..=10).any(is_caught), "{}", bug.name());
         }

@@ -32,8 +32,12 @@ pub(crate) struct Shape {
     #[arg(long)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub backup: bool,
+    /// Also run consumer groups, with members that fail, stall and die
+    #[arg(long)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub groups: bool,
     /// Start the nodes from a peer list, and let them repair wiped and corrupt disks
-    #[arg(long, conflicts_with_all = ["backup", "scenario"])]
+    #[arg(long, conflicts_with_all = ["backup", "groups", "scenario"])]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub discovery: bool,
     /// Inject this bug
@@ -55,7 +59,8 @@ impl Job {
             Some(bug) if !self.shape.backup && !self.shape.discovery => (bug.needs_backup(), bug.needs_discovery()),
             _ => (self.shape.backup, self.shape.discovery),
         };
-        let plan = Plan { backup, discovery, bug, ..plan };
+        let groups = self.shape.groups || (!discovery && bug.is_some_and(Bug::needs_groups));
+        let plan = Plan { backup, groups, discovery, bug, ..plan };
         let Some(name) = &self.shape.scenario else { return Ok(plan) };
         let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name).with_context(|| {
             let names: Vec<_> = SCENARIOS.iter().map(|scenario| format!("  {}: {}", scenario.name, scenario.steps)).collect();
@@ -78,8 +83,9 @@ impl Job {
         let scenario = self.shape.scenario.as_ref().map_or_else(String::new, |name| format!(" --scenario {name}"));
         let bug = self.shape.bug.as_ref().map_or_else(String::new, |name| format!(" --bug {name}"));
         let backup = if self.shape.backup { " --backup" } else { "" };
+        let groups = if self.shape.groups { " --groups" } else { "" };
         let discovery = if self.shape.discovery { " --discovery" } else { "" };
-        format!("cargo simulate replay --seed {}{nodes}{scenario}{backup}{discovery}{bug}", self.seed)
+        format!("cargo simulate replay --seed {}{nodes}{scenario}{backup}{groups}{discovery}{bug}", self.seed)
     }
 }
 
@@ -107,6 +113,8 @@ mod tests {
         assert_eq!(job.replay_command(), "cargo simulate replay --seed 7 --nodes 5 --scenario all-down --backup");
         let job = Job { seed: 7, shape: Shape { discovery: true, ..Shape::default() } };
         assert_eq!(job.replay_command(), "cargo simulate replay --seed 7 --discovery");
+        let job = Job { seed: 7, shape: Shape { groups: true, ..Shape::default() } };
+        assert_eq!(job.replay_command(), "cargo simulate replay --seed 7 --groups");
     }
 
     #[test]

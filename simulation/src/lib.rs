@@ -24,6 +24,7 @@ mod fault;
 mod faults;
 mod fjall;
 mod gateway;
+mod groups;
 mod history;
 mod injected_bugs;
 mod machine;

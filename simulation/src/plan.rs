@@ -89,6 +89,9 @@ pub struct Plan {
     pub remainder: Vec<Fault>,
     /// Whether a continuous backup runs, and is restored and checked at the end.
     pub backup: bool,
+    /// Whether consumer groups run, with members that fail, stall and die.
+    #[serde(default)]
+    pub groups: bool,
     /// Whether the nodes bootstrap from a peer list and repair themselves. The run then adds faults during bootstrap, wiped disks
     /// and corrupt files, and drops the faults that need an operator.
     pub discovery: bool,
@@ -168,6 +171,7 @@ impl Plan {
             remainder: generate_remainder(&mut rng.stream("remainder"), nodes, shards, load.attempt_timeout),
             load,
             backup: false,
+            groups: false,
             discovery: false,
             outdated: None,
             bug: None,

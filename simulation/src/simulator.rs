@@ -8,6 +8,7 @@ mod clocks;
 mod corrupt_wal;
 pub(crate) mod discovery;
 mod faults;
+mod groups;
 pub(crate) mod losses;
 mod members;
 mod operator;
@@ -36,6 +37,7 @@ use crate::check::{final_reads, r12_state_store_survives};
 use crate::entropy::{self, Interception, NotDeterministic};
 use crate::faults::partition::Links;
 use crate::fjall::FjallFiles;
+use crate::groups::Group;
 use crate::history::{History, Operation};
 use crate::machine::{Backend, Machine};
 use crate::panics;
@@ -96,7 +98,8 @@ pub struct Report {
 pub struct Violation {
     /// The property's name:
     /// - J1 to J15 (journals), S1 to S7 (snapshots), F1 to F3 (forwarding), R1 to R18 (Raft and replicas), L1 to L3
-    ///   (liveness), B1 to B6 (backups), D1 to D4 (discovery), I1 and I2 (identity), T1 and T2 (times), or H1 (a vacuous run).
+    ///   (liveness), B1 to B6 (backups), G1 to G5 (consumer groups), D1 to D4 (discovery), I1 and I2 (identity), T1 and T2
+    ///   (times), or H1 (a vacuous run).
     /// - `refusals`, `positions`, `follows` or `freshness`.
     /// - `giving up`, if a node exited without cause.
     /// - `the workload`, if a user's closure failed.
@@ -158,6 +161,9 @@ fn run_here(plan: Plan, detail: Detail, mut user_clients: UserTest, heartbeat: H
         if simulator.plan.backup {
             simulator.start_backup();
         }
+        if simulator.plan.groups {
+            simulator.start_groups();
+        }
         let outcome = catch_unwind(AssertUnwindSafe(|| simulator.run_phases()));
         let violation = match outcome {
             Ok(outcome) => outcome.err(),
@@ -203,6 +209,7 @@ pub(crate) struct Simulator {
     /// The host of the client that probes a healed quorum while the other nodes are faulty. Faults affect it like any client.
     pub probe_host: Option<&'static str>,
     backup: Option<Rc<Backup>>,
+    groups: Vec<Rc<Group>>,
     /// The clock that is still to be set wrong.
     wrong_clock: Option<WrongClock>,
     pub discovery: Option<Discovery>,
@@ -273,6 +280,7 @@ impl Simulator {
             rolling: Rolling::default(),
             probe_host: None,
             backup: None,
+            groups: Vec::new(),
             wrong_clock: None,
             discovery,
             operator,
@@ -312,6 +320,7 @@ impl Simulator {
         let bound = self.plan.load.deadline + CLIENTS_END_MAX;
         self.step_until("L3", "every operation ends by its deadline", bound, |simulator| simulator.clients_have_ended())?;
         self.await_recovery()?;
+        self.drain_groups()?;
         let audited = Rc::new(Cell::new(false));
         let (plan, history, done) = (self.plan.clone(), self.history.clone(), audited.clone());
         let members = self.present();
@@ -326,6 +335,7 @@ impl Simulator {
         self.step_until("L3", "nothing is in flight once all clients have finished", IDLE_MAX, Simulator::is_idle)?;
         self.check_history(&fired)?;
         self.check_restore_points()?;
+        self.finish_groups()?;
         self.converge()?;
         self.wipe_majority()?;
         self.misplace_volumes()

@@ -53,6 +53,7 @@ use cairn_node::LimitSettings;
 use cairn_node::internals::{AppliedEntry, AppliedObserver, EntryId, GroupStatus, InFlight};
 
 use crate::check::Finding;
+use crate::check::groups::{GroupChecker, GroupCheckers, Log};
 use crate::check::pipelines::LoggedWrites;
 use crate::check::times;
 
@@ -111,6 +112,8 @@ struct Observed {
     applied: AppliedEntries,
     /// The thin client's writes in those entries.
     thin_writes: LoggedWrites,
+    /// `None` unless consumer groups run.
+    groups: Option<GroupCheckers>,
     /// The highest index applied on any node.
     applied_to: BTreeMap<ShardId, u64>,
     /// Ballots whose leader was observed.
@@ -255,6 +258,21 @@ impl InvariantChecker {
     /// Ends the run with a violation that a host has found.
     pub(crate) fn report(&self, violation: Finding) {
         self.check(|_| Err(violation));
+    }
+
+    /// Starts or ends the checks of consumer groups, and returns the previous checkers.
+    pub(crate) fn replace_groups(&self, groups: Option<GroupCheckers>) -> Option<GroupCheckers> {
+        std::mem::replace(&mut self.lock().groups, groups)
+    }
+
+    /// Tells a group's checker what a member or an operator has seen or done.
+    pub(crate) fn check_group(&self, name: &str, check: impl FnOnce(&mut GroupChecker, &Log) -> Result<(), Finding>) {
+        self.check(|observed| observed.groups.as_mut().map_or(Ok(()), |groups| groups.check(name, check)));
+    }
+
+    /// What a group has yet to deliver or store, if anything.
+    pub(crate) fn why_not_drained(&self, name: &str) -> Option<String> {
+        self.lock().groups.as_ref()?.why_not_drained(name)
     }
 
     /// Turns the checks of [`times`] on or off.
@@ -422,6 +440,7 @@ impl AppliedObserver for Observer {
         self.checker.check(|observed| {
             let (node, proposer) = (observed.node_on(self.machine), observed.machine_of(entry.entry.leader));
             let now = Applied::new(node, entry, observed.greatest_ballot(entry.shard));
+            let is_first = !observed.applied.contains_key(&(entry.shard, entry.entry.index));
             let first = *observed.applied.entry((entry.shard, entry.entry.index)).or_insert_with(|| {
                 observed.thin_writes.add(entry, proposer);
                 now
@@ -431,6 +450,9 @@ impl AppliedObserver for Observer {
             r04_state_machine_safety::applied(&first, &now)?;
             r17_pure_apply::applied(&first, &now)?;
             r14_same_decisions::applied(&first, &now)?;
+            if let Some(groups) = &mut observed.groups {
+                groups.applied(node, entry, is_first, crate::history::now())?;
+            }
             if observed.checks_times {
                 times::stored(entry)?;
             }

@@ -29,8 +29,8 @@ const SHOWN_MAX: usize = 300;
 
 /// Returns whether every seed was reproducible.
 pub(super) fn run(arguments: &DeterminismArguments) -> anyhow::Result<bool> {
-    let DeterminismArguments { seeds, from, behind, backup, discovery, print } = *arguments;
-    let shape = &Shape { backup, discovery, ..Shape::default() };
+    let DeterminismArguments { seeds, from, behind, backup, groups, discovery, print } = *arguments;
+    let shape = &Shape { backup, groups, discovery, ..Shape::default() };
     let all = from..from + seeds;
     if print {
         print_traces(all, behind, shape)?;
@@ -79,7 +79,8 @@ impl Traces {
         let numbers = [("from", seeds.start), ("seeds", seeds.end - seeds.start), ("behind", behind)];
         let options = numbers.map(|(name, number)| format!("--{name}={number}"));
         let mut command = Command::new(program);
-        let modes = [shape.backup.then_some("--backup"), shape.discovery.then_some("--discovery")];
+        let modes =
+            [shape.backup.then_some("--backup"), shape.groups.then_some("--groups"), shape.discovery.then_some("--discovery")];
         command.args(["determinism", "--print"]).args(options).args(modes.into_iter().flatten()).stdout(Stdio::piped());
         let mut process = command.spawn().context("start a trace process")?;
         let printed = BufReader::new(process.stdout.take().expect("it is piped"));

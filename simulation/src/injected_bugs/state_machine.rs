@@ -14,7 +14,7 @@ use cairn_node::internals::Clock;
 use cairn_storage::StoreError;
 use cairn_storage::store::{ApplyView, StateMachine};
 
-use super::Bug;
+use super::{Bug, groups};
 
 /// `DamagedSkipped` skips the commands whose timestamp is a multiple of this.
 const SKIPS_ONE_OF: i64 = 50;
@@ -91,6 +91,10 @@ impl StateMachine for BrokenStateMachine {
                 Ok(without_changes(decided))
             }
             (Bug::HashOrder, Command::DeleteSnapshots(_)) => Ok(snapshots::reorder(self.node, decided)),
+            (Bug::GroupTakeoverLost, Command::PutRecord(put)) if groups::is_of_successor(put) => Ok(without_changes(decided)),
+            (Bug::ProgressAhead, Command::PutRecord(put)) => {
+                self.real.decide(view, &Command::PutRecord(groups::with_progress_ahead(put)), moment)
+            }
             _ => Ok(decided),
         }
     }

@@ -486,8 +486,9 @@ impl Simulator {
     fn hosts(&self) -> (Vec<String>, Vec<String>) {
         let nodes = self.present().into_iter().map(|id| self.machine(id).host()).collect();
         let clients = (1..=self.plan.load.clients).map(super::client_host);
-        let others = self.probe_host.into_iter().chain(self.backup.is_some().then_some(crate::backup::HOST));
-        (nodes, clients.chain(others.map(str::to_owned)).collect())
+        let others =
+            [self.probe_host, self.plan.backup.then_some(crate::backup::HOST), self.plan.groups.then_some(crate::groups::HOST)];
+        (nodes, clients.chain(others.into_iter().flatten().map(str::to_owned)).collect())
     }
 
     /// Counts the injected I/O errors that fired, and kills the nodes that have reached a crash point.

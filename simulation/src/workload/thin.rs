@@ -23,7 +23,7 @@ use futures::channel::mpsc::{self, UnboundedSender};
 use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Streaming;
-use tonic::transport::{Endpoint, Uri};
+use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::payload::Stamp;
 use super::{Until, journal_in, recorder};
@@ -66,10 +66,15 @@ pub(crate) async fn run(plan: &Plan, history: &History, until: &Until) {
     }
 }
 
-async fn open(node: u64) -> Option<(UnboundedSender<v1::PipelineRequest>, Streaming<v1::PipelineResponse>)> {
+/// A gRPC connection to one node.
+pub(crate) async fn connect(node: u64) -> Option<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{}", client_address(node))).expect("the address is well formed");
     let connector = tower::service_fn(move |_: Uri| network::connect(client_address(node)).map_ok(TokioIo::new));
-    let channel = endpoint.connect_with_connector(connector).await.ok()?;
+    endpoint.connect_with_connector(connector).await.ok()
+}
+
+async fn open(node: u64) -> Option<(UnboundedSender<v1::PipelineRequest>, Streaming<v1::PipelineResponse>)> {
+    let channel = connect(node).await?;
     let (requests, stream) = mpsc::unbounded();
     Some((requests, JournalClient::new(channel).pipeline(stream).await.ok()?.into_inner()))
 }
