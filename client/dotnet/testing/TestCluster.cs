@@ -84,22 +84,28 @@ public sealed class TestCluster : IAsyncDisposable
     {
         foreach (var node in NodeIds.Where(node => _nodes[node - 1] is null))
         {
-            var log = Path.Combine(Directory, $"node-{node}.log");
-            // The node stops when its standard input closes, so none outlives the tests.
-            var command = Command(
-                "sh", "-c", "exec \"$@\" >>\"$0\" 2>&1", log, await Binary.Value, "node", "--stop-with-parent", "--config", ConfigOf(node));
-            command.RedirectStandardInput = true;
-            foreach (var (name, value) in _variables)
-            {
-                command.Environment[name] = value;
-            }
-            _nodes[node - 1] = Process.Start(command);
+            await StartNodeAsync(node, _variables);
         }
         foreach (var node in NodeIds)
         {
             await Eventually.HoldsAsync(
                 $"node {node} in {Directory} is ready", async () => await StatusAsync(node) is { NotReady.Count: 0 });
         }
+    }
+
+    /// <summary>Restarts a node with a secret of its own, so that it serves clients but has no peers.</summary>
+    public async Task CutOffAsync(int node)
+    {
+        await KillAsync(node);
+        var variables = new Dictionary<string, string> { ["CAIRN_CLUSTER__SECRET"] = "a secret that no other node of the cluster has" };
+        await StartNodeAsync(node, variables);
+        await Eventually.HoldsAsync($"node {node} accepts connections", async () =>
+        {
+            using var probe = new TcpClient();
+            var connecting = probe.ConnectAsync(IPEndPoint.Parse(Addresses[node - 1]));
+            await connecting.ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
+            return connecting.IsCompletedSuccessfully;
+        });
     }
 
     /// <summary>The node that leads the first shard.</summary>
@@ -183,6 +189,20 @@ public sealed class TestCluster : IAsyncDisposable
     }
 
     private string ConfigOf(int node) => Path.Combine(Directory, $"node-{node}.toml");
+
+    private async Task StartNodeAsync(int node, IReadOnlyDictionary<string, string> variables)
+    {
+        var log = Path.Combine(Directory, $"node-{node}.log");
+        // The node stops when its standard input closes, so none outlives the tests.
+        var command = Command(
+            "sh", "-c", "exec \"$@\" >>\"$0\" 2>&1", log, await Binary.Value, "node", "--stop-with-parent", "--config", ConfigOf(node));
+        command.RedirectStandardInput = true;
+        foreach (var (name, value) in variables)
+        {
+            command.Environment[name] = value;
+        }
+        _nodes[node - 1] = Process.Start(command);
+    }
 
     private async Task<StatusResponse?> StatusAsync(int node)
     {

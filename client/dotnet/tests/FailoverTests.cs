@@ -60,6 +60,17 @@ public sealed class FailoverTests(ITestOutputHelper output)
     }
 
     [Fact]
+    public async Task Client_behind_one_address_leaves_a_node_that_is_cut_off()
+    {
+        await using var cluster = await TestCluster.StartAsync(nodes: 3);
+        await cluster.CutOffAsync(3);
+        using var balancer = new Balancer([.. cluster.Addresses.Reverse()]);
+        using var client = new CairnClient(new() { Endpoints = balancer.Address, Timeout = Eventually.Deadline });
+        Assert.Equal(1, (await client.WriteAsync(Requests.Write("id", 1))).Highest);
+        Assert.NotEqual(3UL, (await client.StatusAsync()).NodeId);
+    }
+
+    [Fact]
     public async Task Calls_fail_during_an_outage_and_work_after_it()
     {
         await using var cluster = await TestCluster.StartAsync(nodes: 1);

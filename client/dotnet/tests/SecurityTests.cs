@@ -3,7 +3,7 @@ using System.Text;
 
 namespace Cairn.Tests;
 
-public sealed class SecurityTests(SecuredCluster secured) : IClassFixture<SecuredCluster>
+public sealed class SecurityTests(SecuredCluster secured, ITestOutputHelper output) : IClassFixture<SecuredCluster>
 {
     [Fact]
     public async Task Certificate_or_token_gives_its_own_grants()
@@ -16,6 +16,19 @@ public sealed class SecurityTests(SecuredCluster secured) : IClassFixture<Secure
         var denied = await Assert.ThrowsAsync<CairnException>(
             () => orders.SaveSnapshotAsync(new() { PersistenceId = "cart|1" }, new byte[4 << 20]));
         Assert.Equal(Wire.Reason.Denied, denied.Failure.Reason);
+    }
+
+    [Fact]
+    public async Task Consumer_without_a_grant_fails_with_the_nodes_message()
+    {
+        using var plugins = new PluginTest(secured.Cluster.Endpoints, output, $"""
+            cairn.client.tls.ca-file = "{secured.PathOf("ours/ca.crt")}"
+            cairn.client.token-file = "{secured.Replace("consumer.token", "fixed")}"
+            """);
+        var error = await Assert.ThrowsAsync<CairnException>(() => plugins.AllAsync(plugins.Queries.Consume("order|totals")));
+        Assert.Equal(Wire.Reason.Denied, error.Failure.Reason);
+        Assert.Contains("read", error.Failure.Message);
+        Assert.EndsWith(error.Failure.Message, error.Message);
     }
 
     [Fact]

@@ -1,6 +1,7 @@
 using Akka.Actor;
 using Akka.Configuration;
 using Akka.Event;
+using Akka.Persistence.Cairn.Query;
 using Cairn.Client;
 
 namespace Akka.Persistence.Cairn;
@@ -37,6 +38,8 @@ public sealed class CairnExtension : IExtension
         system.Settings.InjectTopLevelFallback(CairnPersistence.DefaultConfiguration);
     }
 
+    internal RunningMembers Members { get; } = new();
+
     internal CairnClient ClientFor(ClientSettings settings)
     {
         lock (_clients)
@@ -45,9 +48,16 @@ public sealed class CairnExtension : IExtension
             {
                 var log = Logging.GetLogger(_system, this);
                 _clients[settings] = client = new CairnClient(settings, warning => log.Warning("{0}", warning));
-                _ = _system.WhenTerminated.ContinueWith(_ => client.Dispose(), TaskScheduler.Default);
+                _ = _system.WhenTerminated.ContinueWith(_ => CloseAsync(client), TaskScheduler.Default);
             }
             return client;
         }
+    }
+
+    /// <summary>Without a coordinated shutdown, members of consumer groups are still leaving.</summary>
+    private async Task CloseAsync(CairnClient client)
+    {
+        await Members.StopAsync().ConfigureAwait(false);
+        client.Dispose();
     }
 }

@@ -10,10 +10,11 @@ namespace Cairn.Client;
 /// calls have no order, so keep one write in flight per journal. All reads are linearizable.
 /// </summary>
 /// <param name="settings">The constructor checks them and reads their files. The client connects on its first call.</param>
-/// <param name="warn">Receives what no call reports: that changed credential files are invalid.</param>
+/// <param name="warn">Receives what no call reports: invalid new credential files, and a group member that cannot reconnect.</param>
 public sealed partial class CairnClient(ClientSettings settings, Action<string>? warn = null) : IDisposable
 {
     private readonly Connections _connections = new(settings, warn);
+    private readonly Action<string> _warn = warn ?? (_ => { });
 
     /// <summary>The total time for one call.</summary>
     public TimeSpan Timeout { get; } = settings.Timeout;
@@ -115,6 +116,26 @@ public sealed partial class CairnClient(ClientSettings settings, Action<string>?
     /// </summary>
     public IAsyncEnumerable<SubscribeResponse> SubscribeAsync(SubscribeRequest request, CancellationToken cancellation = default) =>
         Subscription(request.Tag, cancellation).StreamAsync(new SubscribeResumption(request.Clone()));
+
+    /// <summary>
+    /// Streams the batches of a consumer group's member. It joins again after every retryable failure, without a time limit. Cancelling
+    /// or disposing the enumeration leaves the group, and waits up to 3 s for the cluster to process the answers given so far.
+    /// </summary>
+    public async IAsyncEnumerable<ConsumedBatch> ConsumeAsync(
+        ConsumeRequest.Types.Join join, [EnumeratorCancellation] CancellationToken cancellation = default)
+    {
+        var operation = new Operation(_connections, Timeout, "consumer of group", join.Group, isCommand: false, cancellation)
+        {
+            OnOverdue = _warn,
+        };
+        await foreach (var batch in operation.StreamAsync(new Membership(join.Clone())).ConfigureAwait(false))
+        {
+            if (!batch.IsHeartbeat)
+            {
+                yield return batch;
+            }
+        }
+    }
 
     /// <summary>Finds the point just before the first event at or after <paramref name="time"/>.</summary>
     public Task<OffsetAtResponse> OffsetAtAsync(DateTimeOffset time, CancellationToken cancellation = default)

@@ -45,6 +45,7 @@ internal sealed class Connection : IDisposable
         Journal = new(_channel);
         Snapshots = new(_channel);
         Streams = new(_channel);
+        Consumers = new(_channel);
         Cluster = new(_channel);
     }
 
@@ -57,6 +58,8 @@ internal sealed class Connection : IDisposable
     public Snapshots.SnapshotsClient Snapshots { get; }
 
     public Streams.StreamsClient Streams { get; }
+
+    public Consumers.ConsumersClient Consumers { get; }
 
     public Cluster.ClusterClient Cluster { get; }
 

@@ -31,6 +31,9 @@ internal sealed class Operation(
     /// <summary>The connection of the current attempt.</summary>
     public Connection Connection { get; private set; } = null!;
 
+    /// <summary>If set, retries never end. It receives a warning each time that the timeout passes without a success.</summary>
+    public Action<string>? OnOverdue { get; init; }
+
     public bool HasAttemptExpired => Environment.TickCount64 >= _attemptEndMillis || cancellation.IsCancellationRequested;
 
     /// <summary>The options for an RPC of the current attempt, which is cancelled when the attempt's time is up.</summary>
@@ -45,6 +48,8 @@ internal sealed class Operation(
     }
 
     private long EndMillis => _startMillis + (long)timeout.TotalMilliseconds + _extraMillis;
+
+    private string Subject => persistenceId is null ? $"Cairn {action}" : $"Cairn {action} [{persistenceId}]";
 
     /// <summary>Records that the request is leaving the process, so that a failure may mean an unknown outcome.</summary>
     public void MarkSent() => _sent = isCommand;
@@ -141,6 +146,7 @@ internal sealed class Operation(
             }
             finally
             {
+                await resumption.CloseAsync().ConfigureAwait(false);
                 call?.Dispose();
                 End();
             }
@@ -166,11 +172,10 @@ internal sealed class Operation(
     /// <summary>The error for a last attempt that was answered with <paramref name="failure"/>.</summary>
     public CairnException GiveUp(Failure failure, string context = "")
     {
-        var subject = persistenceId is null ? $"Cairn {action}" : $"Cairn {action} [{persistenceId}]";
         var cause = $"{context}{failure.Reason}: {failure.Message}";
         return _mayBeApplied || (_sent && failure.Applied != Applied.No)
-            ? new UnknownOutcomeException($"{subject} has an unknown outcome: {cause}", failure)
-            : new CairnException($"{subject} failed: {cause}", failure);
+            ? new UnknownOutcomeException($"{Subject} has an unknown outcome: {cause}", failure)
+            : new CairnException($"{Subject} failed: {cause}", failure);
     }
 
     private void Begin()
@@ -240,7 +245,13 @@ internal sealed class Operation(
         _lastError = last;
         if (now + pause >= EndMillis)
         {
-            throw GiveUp(last.Failure, $"gave up after {now - _startMillis} ms; last error from {last.Address}: ");
+            var context = $"after {now - _startMillis} ms; last error from {last.Address}: ";
+            if (OnOverdue is null)
+            {
+                throw GiveUp(last.Failure, $"gave up {context}");
+            }
+            OnOverdue($"{Subject} is still retrying {context}{last.Failure.Reason}: {last.Failure.Message}");
+            _startMillis = now + pause;
         }
         await Task.Delay(TimeSpan.FromMilliseconds(pause), cancellation).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
     }

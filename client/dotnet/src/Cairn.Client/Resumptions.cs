@@ -15,6 +15,9 @@ internal abstract class Resumption<T>
 
     /// <summary>Records a message, and may remove what the caller must not see from it.</summary>
     public abstract void Advance(T message);
+
+    /// <summary>Runs at the end of each attempt, before its call is cancelled. It never fails.</summary>
+    public virtual Task CloseAsync() => Task.CompletedTask;
 }
 
 /// <summary>A replay, which stays within the journal state of its first message.</summary>
@@ -111,4 +114,24 @@ internal sealed class SubscribeResumption(SubscribeRequest request) : Resumption
         }
         IsComplete = request.Current && message.CaughtUp;
     }
+}
+
+/// <summary>The streams of a group's member. The cluster keeps the progress, so each one starts with the same request.</summary>
+internal sealed class Membership(ConsumeRequest.Types.Join join) : Resumption<ConsumedBatch>
+{
+    private MemberStream? _stream;
+
+    public override AsyncServerStreamingCall<ConsumedBatch> Open(Connection connection, CallOptions options)
+    {
+        // Cancellation ends only the waits. Cancelling the call would lose the answers that are on their way.
+        var call = connection.Consumers.Consume(options.Headers);
+        _stream = new MemberStream(call, join, options.CancellationToken);
+        return new(_stream, call.ResponseHeadersAsync.WaitAsync(options.CancellationToken), call.GetStatus, call.GetTrailers, call.Dispose);
+    }
+
+    public override void Advance(ConsumedBatch message)
+    {
+    }
+
+    public override Task CloseAsync() => _stream?.LeaveAsync() ?? Task.CompletedTask;
 }

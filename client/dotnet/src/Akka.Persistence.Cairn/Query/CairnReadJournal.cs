@@ -26,11 +26,13 @@ public sealed class CairnReadJournal :
 
     private readonly Deliveries _deliveries;
     private readonly Envelopes _envelopes;
+    private readonly GroupSources _groups;
 
     internal CairnReadJournal(ActorSystem system, QuerySettings settings)
     {
         _deliveries = new Deliveries(settings);
         _envelopes = new Envelopes(new Payloads(system), Persistence.Instance.Apply(system).AdaptersFor(settings.WritePlugin));
+        _groups = new GroupSources(system, settings.Client, _envelopes);
     }
 
     /// <summary>The default settings, which Akka.NET looks up by this name.</summary>
@@ -69,6 +71,23 @@ public sealed class CairnReadJournal :
 
     /// <summary>Each id that has ever had an event, once.</summary>
     public Source<string, NotUsed> CurrentPersistenceIds() => Ids(current: true);
+
+    /// <summary>
+    /// The batches of a member of a consumer group, which must exist. Each run of the source is one member. It reconnects by itself, and
+    /// leaves when it is cancelled or the system terminates. Delivery is at least once, so answer each batch after processing it.
+    /// </summary>
+    /// <param name="group">The group's name.</param>
+    /// <param name="member">A label for operators. By default, the machine's name.</param>
+    /// <param name="batchSize">The most stored events in a batch, up to 10,000. An atomic write is never split.</param>
+    /// <param name="window">The most unanswered batches, up to 64. They share no persistence id, so they can run concurrently.</param>
+    public Source<EventBatch, NotUsed> Consume(string group, string? member = null, int batchSize = 500, int window = 4)
+    {
+        ArgumentException.ThrowIfNullOrEmpty(group);
+        ArgumentOutOfRangeException.ThrowIfNegativeOrZero(batchSize);
+        ArgumentOutOfRangeException.ThrowIfNegativeOrZero(window);
+        return _groups.Of(
+            new() { Group = group, Member = member ?? Environment.MachineName, BatchEventsMax = (uint)batchSize, Window = (uint)window });
+    }
 
     private static Source<T, NotUsed> Paged<T>(Func<CancellationToken, IAsyncEnumerable<IReadOnlyList<T>>> pages) =>
         Source.FromGraph(new PagedSource<T>(pages));

@@ -32,7 +32,8 @@ internal sealed class Envelopes(Payloads payloads, EventAdapters adapters)
         }
     }
 
-    private System.Runtime.Serialization.SerializationException? Convert(IEnumerable<Delivery> page, List<EventEnvelope> envelopes)
+    /// <summary>Adds the envelopes of a page, up to an event that cannot be read. Returns the error for that one.</summary>
+    public System.Runtime.Serialization.SerializationException? Convert(IEnumerable<Delivery> page, List<EventEnvelope> envelopes)
     {
         foreach (var (persistenceId, stored, before, after) in page.Where(delivery => !Payloads.IsDurableState(delivery.Stored.Event)))
         {
@@ -45,7 +46,8 @@ internal sealed class Envelopes(Payloads payloads, EventAdapters adapters)
             }
             catch (Exception error)
             {
-                return Payloads.Unreadable($"event {item.SequenceNumber} of [{persistenceId}] at offset {after}", error);
+                var place = after is NoOffset ? "" : $" at offset {after}";
+                return Payloads.Unreadable($"event {item.SequenceNumber} of [{persistenceId}]{place}", error);
             }
             for (var index = 0; index < parts.Length; index++)
             {
