@@ -179,11 +179,13 @@ fn command_that_cannot_start_leaves_the_group_alone() {
     let setup = Setup::new(&[]);
     setup.append("a", &["one"]);
     setup.script("plain", "#!/bin/sh\ncat\n", 0o644);
+    setup.script("bare", "cat\n", 0o755);
     setup.script("windows", "#!/bin/sh\r\ncat\r\n", 0o755);
     for (command, cause) in [
         ("no-such-program", "not in PATH"),
         ("cat -n", "no shell"),
         ("./plain", "chmod +x"),
+        ("./bare", "#!/bin/sh"),
         ("windows", "write ./windows"),
         ("./windows", r#"interpreter "/bin/sh\r""#),
     ] {
@@ -197,6 +199,16 @@ fn command_that_cannot_start_leaves_the_group_alone() {
     assert_fails(setup.consumer(&["run", "g", "--batch", "1", "--", "./once"]), 3, "cannot start");
     assert_eq!(setup.show()["parked"], json!([]));
     assert_eq!(payloads(&setup.drain(&[], "cat").ok()), ["a:two"]);
+}
+
+#[test]
+fn closed_output_ends_the_member_instead_of_failing_every_batch() {
+    let setup = Setup::new(&[]);
+    setup.append("a", &["one"]);
+    let (_, unread) = std::io::pipe().unwrap();
+    let mut member = setup.cluster.command(&["consumer", "run", "g", "--exit-when-idle", "--", "cat"]);
+    assert_fails(member.stdout(unread).output().unwrap().into(), 1, "standard output is closed");
+    assert_eq!(payloads(&setup.drain(&[], "cat").ok()), ["a:one"]);
 }
 
 #[test]

@@ -213,6 +213,20 @@ fn every_command_works_through_the_port_of_a_follower() {
 }
 
 #[test]
+fn consumer_works_through_the_port_of_a_follower() {
+    let _serial = serialize_tests();
+    let Proxied { cluster, .. } = &Proxied::start(3);
+    cluster.run(&["journal", "append", "a", "one"]).ok();
+    cluster.run(&["consumer", "create", "g"]).ok();
+    for leader in [1, 2] {
+        make_leader(cluster, leader);
+        cluster.run(&["consumer", "seek", "g", "--to", "beginning"]).ok();
+        let delivered = texts(&cluster.run(&["consumer", "run", "g", "--exit-when-idle", "--", "cat"]).ok());
+        assert_eq!(delivered.first().map(String::as_str), Some("one"));
+    }
+}
+
+#[test]
 fn single_node_works_through_a_port_that_it_does_not_advertise() {
     let _serial = serialize_tests();
     let Proxied { cluster, .. } = &Proxied::start(1);

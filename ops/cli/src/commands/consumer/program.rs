@@ -5,6 +5,7 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, PipeReader, Read};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::Stdio;
@@ -12,9 +13,10 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::FutureExt;
+use futures::future::FusedFuture;
 use rustix::fs::Access;
 use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, ChildStderr, Command};
 
@@ -26,6 +28,8 @@ const EPOCH_VARIABLE: &str = "CAIRN_CONSUMER_EPOCH";
 const ERROR_TAIL_BYTES_MAX: usize = 150;
 /// A process that the command leaves behind can keep its standard error open.
 const ERROR_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Long enough for the runtime to poll once.
+const OUTPUT_CHECK_TIMEOUT: Duration = Duration::from_millis(5);
 /// The time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -45,8 +49,8 @@ impl<'a> Program<'a> {
             path => std::env::split_paths(&path.unwrap_or_else(|| "/usr/bin:/bin".into())).map(|dir| dir.join(name)).collect(),
         };
         let cause = match candidates.iter().find(|path| is_executable(path)) {
-            Some(path) => match missing_interpreter(path) {
-                Some(interpreter) => format!("its interpreter {interpreter:?} is missing; check the first line of the script"),
+            Some(path) => match script_fault(path) {
+                Some(fault) => fault,
                 None => return Ok(program),
             },
             None if candidates.iter().any(|path| path.is_file()) => "it is not executable; use chmod +x".to_owned(),
@@ -76,13 +80,26 @@ fn is_executable(path: &Path) -> bool {
     path.is_file() && rustix::fs::access(path, Access::EXEC_OK).is_ok()
 }
 
-/// The program in a script's `#!` line, if that cannot be started.
-fn missing_interpreter(script: &Path) -> Option<String> {
+/// Why the system would not start an executable text file.
+fn script_fault(path: &Path) -> Option<String> {
     let mut start = Vec::new();
-    File::open(script).ok()?.take(256).read_to_end(&mut start).ok()?;
-    let line = String::from_utf8_lossy(start.strip_prefix(b"#!")?);
+    File::open(path).ok()?.take(256).read_to_end(&mut start).ok()?;
+    let Some(line) = start.strip_prefix(b"#!").map(String::from_utf8_lossy) else {
+        return (!start.contains(&0))
+            .then(|| "it names no interpreter; start the script with a line such as #!/bin/sh".to_owned());
+    };
     let interpreter = line.trim_start_matches([' ', '\t']).split([' ', '\t', '\n']).next()?;
-    (!is_executable(Path::new(interpreter))).then(|| interpreter.to_owned())
+    let is_missing = !is_executable(Path::new(interpreter));
+    is_missing.then(|| format!("its interpreter {interpreter:?} is missing; check the first line of the script"))
+}
+
+/// Whether standard output, which the command inherits, is a pipe that has lost its reader.
+pub(super) async fn is_output_closed() -> bool {
+    // Unchecked, because the check would make the pipe nonblocking for the command too. A file cannot be registered.
+    let Ok(output) = io::stdout().as_fd().try_clone_to_owned().and_then(pipe::Sender::from_owned_fd_unchecked) else {
+        return false;
+    };
+    matches!(tokio::time::timeout(OUTPUT_CHECK_TIMEOUT, output.ready(Interest::ERROR)).await, Ok(Ok(_)))
 }
 
 /// A started command. Dropping it kills it.
@@ -109,7 +126,7 @@ impl Process {
                     () = &mut passing => {}
                 }
             };
-            if !futures::future::FusedFuture::is_terminated(&*passing) {
+            if !passing.is_terminated() {
                 drop(tokio::time::timeout(ERROR_DRAIN_TIMEOUT, passing).await);
             }
             status

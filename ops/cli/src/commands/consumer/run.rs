@@ -10,7 +10,7 @@ use clap::{Args, value_parser};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::program::Program;
+use super::program::{Program, is_output_closed};
 use super::view::suggest;
 use crate::client::cluster::connect;
 use crate::commands::journal::view::EventView;
@@ -130,7 +130,7 @@ struct Member<'a> {
     acknowledged: usize,
     /// The first failure since the last success.
     failing_since: Option<Instant>,
-    /// The batch for which the command did not start. It is kept until the member has left, because dropping it would fail it.
+    /// A batch whose events are not to blame for the end. Dropping it before the member has left would fail it.
     unanswered: Option<Batch>,
 }
 
@@ -180,6 +180,10 @@ impl Member<'_> {
                 batch.ack();
                 (self.acknowledged, self.failing_since) = (self.acknowledged + events, None);
                 return Ok(());
+            }
+            Ok(Some(_)) if is_output_closed().await => {
+                self.unanswered = Some(batch);
+                bail!("standard output is closed; events that the command wrote into the pipe earlier are acknowledged");
             }
             Ok(Some(failure)) => {
                 eprint_line(format_args!("cairn: {} failed: {}", subject(&batch), one_line(&failure)));

@@ -144,9 +144,10 @@ impl GroupView {
             advice.push((why, suggest(options, "retry", &[&self.name])));
         }
         if let Some(first) = self.blocked().next() {
-            let why = match self.wire_state {
-                GroupState::BackingOff => "Failing ids are retried. Check the destination before you give up on an event:",
-                _ => "To give up on an event, and deliver the later ones of its id:",
+            let why = if self.parked.is_empty() && self.wire_state != GroupState::Stopped {
+                "Failing ids are retried, and an outage looks the same. Only if the event itself is at fault, give up on it:"
+            } else {
+                "To give up on an event, and deliver the later ones of its id:"
             };
             let number = first.sequence_number.to_string();
             advice.push((why, suggest(options, &format!("skip --number {number}"), &[&self.name, &first.persistence_id])));
