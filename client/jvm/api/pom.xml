@@ -13,6 +13,7 @@
   <description>Messages and gRPC stubs from Cairn's schema, with their own gRPC, Netty and protobuf in the package cairn.shaded</description>
 
   <properties>
+    <maven.source.skip>true</maven.source.skip>
     <grpc.version>1.86.0</grpc.version>
     <protobuf.version>4.37.1</protobuf.version>
   </properties>
@@ -166,9 +167,35 @@
         </configuration>
       </plugin>
       <plugin>
+        <!-- The sources jar must show the package names that the classes have. -->
+        <artifactId>maven-antrun-plugin</artifactId>
+        <executions>
+          <execution>
+            <phase>package</phase>
+            <goals>
+              <goal>run</goal>
+            </goals>
+            <configuration>
+              <target>
+                <copy todir="${project.build.directory}/relocated-sources" encoding="UTF-8">
+                  <fileset dir="${project.build.directory}/generated-sources/proto"/>
+                  <filterchain>
+                    <replaceregex pattern="\b(com\.google|io\.grpc)\." replace="cairn.shaded.\1." flags="g"/>
+                  </filterchain>
+                </copy>
+                <jar destfile="${project.build.directory}/sources.jar" basedir="${project.build.directory}/relocated-sources"/>
+                <attachartifact file="${project.build.directory}/sources.jar" classifier="sources"/>
+              </target>
+            </configuration>
+          </execution>
+        </executions>
+      </plugin>
+      <plugin>
         <artifactId>maven-javadoc-plugin</artifactId>
         <configuration>
           <doclint>none</doclint>
+          <!-- The generated sources have the original package names. -->
+          <noqualifier>all</noqualifier>
         </configuration>
       </plugin>
     </plugins>

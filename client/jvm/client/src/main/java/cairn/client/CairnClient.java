@@ -1,6 +1,7 @@
 package cairn.client;
 
 import cairn.api.v1.Applied;
+import cairn.api.v1.ConsumeRequest;
 import cairn.api.v1.DeleteSnapshotsRequest;
 import cairn.api.v1.DeleteSnapshotsResponse;
 import cairn.api.v1.DeleteToRequest;
@@ -227,6 +228,14 @@ public final class CairnClient implements AutoCloseable {
   public Cursor<FollowShardResponse> followPersistenceIds(int shard) {
     return new ResumingCursor<>(
         scheduler, "Cairn read of persistence ids", new Resumptions.Beginnings(shard), SILENCE_MAX);
+  }
+
+  /**
+   * Joins a consumer group, and streams this member's batches. It joins again after a failure, and
+   * closing the cursor leaves the group.
+   */
+  public Cursor<ConsumedBatch> consume(ConsumeRequest.Join join) {
+    return new Membership(scheduler, join, SILENCE_MAX);
   }
 
   /** Reads one page of the list of journals. */

@@ -8,6 +8,7 @@ import cairn.shaded.com.google.protobuf.Any;
 import cairn.shaded.com.google.protobuf.InvalidProtocolBufferException;
 import cairn.shaded.io.grpc.Metadata;
 import cairn.shaded.io.grpc.Status;
+import cairn.shaded.io.grpc.StatusRuntimeException;
 import java.lang.System.Logger.Level;
 import java.security.cert.CertificateException;
 import java.util.Objects;
@@ -58,6 +59,8 @@ final class Failures {
     boolean wasThrown =
         status.getCode() == Status.Code.CANCELLED || status.getCode() == Status.Code.INTERNAL;
     return Stream.iterate(status.getCause(), Objects::nonNull, Throwable::getCause)
+        // That is how gRPC reports a response that it cannot parse.
+        .filter(cause -> !(cause instanceof StatusRuntimeException))
         .filter(cause -> cause instanceof Error || wasThrown && cause instanceof RuntimeException)
         .findFirst();
   }
@@ -119,7 +122,8 @@ final class Failures {
       return "the node ended the stream early";
     }
     if (status.getCode() == Status.Code.UNIMPLEMENTED) {
-      return "the endpoint does not offer this call; use the client port of Cairn 0.2 or later";
+      return "the endpoint does not offer this call; use the client port, and a cluster as new as"
+          + " the client";
     }
     String text =
         status.getDescription() == null ? status.getCode().name() : status.getDescription();

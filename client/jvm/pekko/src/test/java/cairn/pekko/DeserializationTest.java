@@ -12,45 +12,20 @@ import cairn.pekko.query.javadsl.CairnReadJournal;
 import cairn.pekko.state.javadsl.CairnDurableStateStore;
 import cairn.pekko.support.Fixture;
 import cairn.pekko.support.JournalDriver;
-import java.io.NotSerializableException;
 import java.util.List;
 import org.apache.pekko.persistence.query.EventEnvelope;
 import org.apache.pekko.persistence.query.Offset;
 import org.apache.pekko.persistence.query.PersistenceQuery;
 import org.apache.pekko.persistence.state.DurableStateStoreRegistry;
-import org.apache.pekko.serialization.SerializerWithStringManifest;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
 class DeserializationTest {
-  /** Writes a {@code Double}, and cannot read it. */
-  public static final class OneWay extends SerializerWithStringManifest {
-    @Override
-    public int identifier() {
-      return 900;
-    }
-
-    @Override
-    public String manifest(Object value) {
-      return "v1";
-    }
-
-    @Override
-    public byte[] toBinary(Object value) {
-      return new byte[0];
-    }
-
-    @Override
-    public Object fromBinary(byte[] bytes, String manifest) throws NotSerializableException {
-      throw new NotSerializableException("planned");
-    }
-  }
-
   @RegisterExtension
   static final Fixture fixture =
       new Fixture(
           """
-          pekko.actor.serializers.one-way = "cairn.pekko.DeserializationTest$OneWay"
+          pekko.actor.serializers.one-way = "cairn.pekko.support.OneWaySerializer"
           pekko.actor.serialization-bindings { "java.lang.Double" = one-way }
           """);
 

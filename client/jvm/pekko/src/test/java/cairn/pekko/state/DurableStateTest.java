@@ -34,7 +34,11 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 
 class DurableStateTest {
-  @RegisterExtension static final Fixture fixture = new Fixture("");
+  @RegisterExtension
+  static final Fixture fixture =
+      new Fixture(
+          "one-thread { executor = thread-pool-executor, thread-pool-executor.fixed-pool-size = 1"
+              + " }");
 
   private record Append(String text, ActorRef<String> replyTo) {}
 
@@ -142,6 +146,21 @@ class DurableStateTest {
     assertEquals(new GetObjectResult<>(Optional.of("de"), 27), await(store.getObject("stashed|1")));
   }
 
+  @ParameterizedTest
+  @ValueSource(booleans = {true, false})
+  void staleBehaviorOnTheSameThreadCannotReuseTheRevisionOfADeletion(boolean sharesTheString) {
+    String id = "raced|" + sharesTheString;
+    var oneThread =
+        org.apache.pekko.actor.typed.Props.empty().withDispatcherFromConfig("one-thread");
+    ActorRef<Append> stale = fixture.kit().spawn(new Text(id), oneThread);
+    ask(stale, "a");
+    ask(fixture.kit().spawn(new Text(sharesTheString ? id : new String(id)), oneThread), "delete");
+    var probe = fixture.kit().createTestProbe(String.class);
+    stale.tell(new Append("b", probe.getRef()));
+    probe.expectTerminated(stale);
+    assertEquals(new GetObjectResult<>(Optional.empty(), 2), await(store.getObject(id)));
+  }
+
   @Test
   void projectionBySlicesContinuesBehindADeletion() {
     await(store.upsertObject("projected|BB", 1, "a", ""));
@@ -171,16 +190,11 @@ class DurableStateTest {
 
   // END Pekko only
 
-  /** All calls come from one thread, as those of two actors can. */
-  @ParameterizedTest
-  @ValueSource(booleans = {true, false})
-  void persistOfAnotherCallerCannotReuseTheRevisionOfADeletion(boolean sharesTheString) {
-    String deleter = "raced|" + sharesTheString;
-    String stale = sharesTheString ? deleter : new String(deleter);
-    await(store.upsertObject(deleter, 1, "a", ""));
-    assertEquals(1, await(store.getObject(stale)).revision());
-    await(store.deleteObject(deleter, 2));
-    assertInstanceOf(CairnException.class, awaitFailure(store.upsertObject(stale, 2, "b", "")));
+  @Test
+  void directCallerCannotReuseTheRevisionOfADeletion() {
+    await(store.upsertObject("direct", 1, "a", ""));
+    await(store.deleteObject("direct", 2));
+    assertInstanceOf(CairnException.class, awaitFailure(store.upsertObject("direct", 2, "b", "")));
   }
 
   @Test

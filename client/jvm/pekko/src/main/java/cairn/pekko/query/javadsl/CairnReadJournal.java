@@ -1,16 +1,21 @@
 package cairn.pekko.query.javadsl;
 
+import cairn.api.v1.ConsumeRequest;
+import cairn.api.v1.ConsumedJournal;
 import cairn.api.v1.FollowResponse;
 import cairn.api.v1.ReadResponse;
 import cairn.api.v1.StoredEvent;
 import cairn.client.CairnClient;
+import cairn.client.ConsumedBatch;
 import cairn.pekko.internal.Clients;
+import cairn.pekko.internal.DeserializationException;
 import cairn.pekko.internal.Payloads;
 import cairn.pekko.internal.Revisions;
 import cairn.pekko.internal.Settings;
 import cairn.pekko.internal.Sources;
 import cairn.pekko.internal.Sources.Delivery;
 import cairn.pekko.query.CairnOffset;
+import cairn.pekko.query.EventBatch;
 import com.typesafe.config.Config;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
@@ -21,6 +26,8 @@ import java.util.Optional;
 import java.util.concurrent.CompletionStage;
 import org.apache.pekko.NotUsed;
 import org.apache.pekko.actor.ExtendedActorSystem;
+import org.apache.pekko.event.Logging;
+import org.apache.pekko.event.LoggingAdapter;
 import org.apache.pekko.japi.Pair;
 import org.apache.pekko.persistence.Persistence;
 import org.apache.pekko.persistence.PersistentRepr;
@@ -70,6 +77,8 @@ public class CairnReadJournal
   private final Payloads payloads;
   private final Persistence persistence;
   private final EventAdapters adapters;
+  private final String systemName;
+  private final LoggingAdapter log;
 
   /** Use {@code PersistenceQuery.getReadJournalFor} instead. */
   public CairnReadJournal(ExtendedActorSystem system, Config config, String path) {
@@ -78,6 +87,8 @@ public class CairnReadJournal
     sources = new Sources(system, client);
     payloads = new Payloads(system);
     persistence = Persistence.get(system);
+    systemName = system.name();
+    log = Logging.getLogger(system, CairnReadJournal.class);
     adapters = settings.read("write-plugin", key -> persistence.adaptersFor(config.getString(key)));
   }
 
@@ -157,6 +168,54 @@ public class CairnReadJournal
     return client.offsetAt(time).thenApply(CairnOffset::of);
   }
 
+  /** Joins a consumer group with the default batch size and window. */
+  public Source<EventBatch, NotUsed> consume(String group) {
+    return consume(group, "", 0, 0);
+  }
+
+  /**
+   * Joins a consumer group for as long as the stream runs. A batch with an event that cannot be
+   * deserialized is failed instead of emitted, so that the group parks that id.
+   *
+   * @param member a label for operators. If empty, the name of the actor system
+   * @param batchEventsMax the most events in a batch, or 0 for 500
+   * @param window the most unanswered batches, or 0 for 4
+   */
+  public Source<EventBatch, NotUsed> consume(
+      String group, String member, int batchEventsMax, int window) {
+    ConsumeRequest.Join join =
+        ConsumeRequest.Join.newBuilder()
+            .setGroup(group)
+            .setMember(member.isEmpty() ? systemName : member)
+            .setBatchEventsMax(batchEventsMax)
+            .setWindow(window)
+            .build();
+    return Sources.of(() -> client.consume(join)).mapConcat(this::deserializeOrAnswer);
+  }
+
+  private List<EventBatch> deserializeOrAnswer(ConsumedBatch batch) {
+    List<EventEnvelope> envelopes = new ArrayList<>();
+    try {
+      for (ConsumedJournal journal : batch.journals()) {
+        journal
+            .getEventsList()
+            .forEach(stored -> envelopes.addAll(envelopes(journal.getPersistenceId(), stored)));
+      }
+    } catch (RuntimeException unreadable) {
+      log.warning("A batch of a consumer group has failed: {}", unreadable);
+      batch.fail(
+          unreadable instanceof DeserializationException
+              ? unreadable.getMessage()
+              : unreadable.toString());
+      return List.of();
+    }
+    if (envelopes.isEmpty()) {
+      batch.ack();
+      return List.of();
+    }
+    return List.of(new EventBatch(batch, envelopes));
+  }
+
   @Override
   public int sliceForPersistenceId(String persistenceId) {
     return persistence.sliceForPersistenceId(persistenceId);
@@ -231,7 +290,8 @@ public class CairnReadJournal
     if (Revisions.isRevision(stored.getEvent())) {
       return List.of();
     }
-    PersistentRepr repr = payloads.toRepr(persistenceId, stored, after);
+    PersistentRepr repr =
+        payloads.toRepr(persistenceId, stored, after instanceof CairnOffset ? after : null);
     List<Object> parts =
         CollectionConverters.asJava(
             adapters

@@ -2,6 +2,7 @@ package cairn.pekko.query.scaladsl;
 
 import cairn.pekko.internal.Futures;
 import cairn.pekko.internal.Slices;
+import cairn.pekko.query.EventBatch;
 import java.time.Instant;
 import org.apache.pekko.NotUsed;
 import org.apache.pekko.persistence.query.EventEnvelope;
@@ -95,6 +96,17 @@ public class CairnReadJournal
       Source<org.apache.pekko.persistence.query.typed.EventEnvelope<E>, NotUsed> eventsBySlices(
           String entityType, int minSlice, int maxSlice, Offset offset) {
     return delegate.<E>eventsBySlices(entityType, minSlice, maxSlice, offset).asScala();
+  }
+
+  /** Joins a consumer group with the default batch size and window. */
+  public Source<EventBatch, NotUsed> consume(String group) {
+    return delegate.consume(group).asScala();
+  }
+
+  /** See {@link cairn.pekko.query.javadsl.CairnReadJournal#consume(String, String, int, int)}. */
+  public Source<EventBatch, NotUsed> consume(
+      String group, String member, int batchEventsMax, int window) {
+    return delegate.consume(group, member, batchEventsMax, window).asScala();
   }
 
   @Override

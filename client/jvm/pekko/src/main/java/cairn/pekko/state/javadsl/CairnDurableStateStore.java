@@ -60,6 +60,7 @@ public final class CairnDurableStateStore<A>
   /** The plugin's path in the configuration. */
   public static final String IDENTIFIER = "cairn.state";
 
+  private static final String BEHAVIORS = "org.apache.pekko.persistence.typed.state.";
   private static final String PROJECTION_PROVIDERS = "org.apache.pekko.projection.state.";
 
   private final CairnClient client;
@@ -139,7 +140,7 @@ public final class CairnDurableStateStore<A>
   @Override
   public CompletionStage<Done> deleteObject(String persistenceId, long revision) {
     Incarnation actor = incarnationOf(persistenceId);
-    Thread caller = Thread.currentThread();
+    Thread caller = isCalledFrom(BEHAVIORS) ? Thread.currentThread() : null;
     return sequencer.run(
         persistenceId,
         () ->
@@ -203,9 +204,7 @@ public final class CairnDurableStateStore<A>
    */
   private Source<Delivery, NotUsed> withoutDeletionsForProjection(
       Source<Delivery, NotUsed> deliveries) {
-    if (StackWalker.getInstance()
-        .walk(frames ->
-            frames.noneMatch(frame -> frame.getClassName().startsWith(PROJECTION_PROVIDERS)))) {
+    if (!isCalledFrom(PROJECTION_PROVIDERS)) {
       return deliveries;
     }
     AtomicBoolean hasWarned = new AtomicBoolean();
@@ -235,6 +234,11 @@ public final class CairnDurableStateStore<A>
   @Override
   public Source<String, NotUsed> currentPersistenceIds(Optional<String> afterId, long limit) {
     return sources.currentIds(afterId, limit, true);
+  }
+
+  private static boolean isCalledFrom(String packageName) {
+    return StackWalker.getInstance()
+        .walk(frames -> frames.anyMatch(frame -> frame.getClassName().startsWith(packageName)));
   }
 
   private Incarnation incarnationOf(String persistenceId) {

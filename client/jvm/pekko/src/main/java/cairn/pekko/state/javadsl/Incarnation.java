@@ -66,6 +66,7 @@ final class Incarnation {
     firstDeletion = NONE;
   }
 
+  /** {@code caller} is null unless it is a behavior. */
   void deleted(long revision, Thread caller) {
     known = revision;
     deleter = caller;
