@@ -130,6 +130,11 @@ impl Buffer {
         new
     }
 
+    /// Whether a released id may have events that are not in the buffer yet.
+    pub(super) fn is_catching_up(&self) -> bool {
+        self.holds.values().any(|hold| hold.state == HoldState::CatchingUp)
+    }
+
     /// An id whose next events must be read from its journal, with its hold and its shard's cursor.
     pub(super) fn next_to_catch_up(&self) -> Option<(&PersistenceId, &Hold, Position)> {
         let mut holds = self.holds.iter();

@@ -113,6 +113,12 @@ async fn stay_in_contact(core: &Core) -> Result<Infallible, Failure> {
     }
 }
 
+enum Answer {
+    Message(Option<Kind>),
+    Farewell,
+    Lost,
+}
+
 struct Member {
     deliveries: mpsc::UnboundedSender<Delivery>,
     answers: AbortHandle,
@@ -133,8 +139,7 @@ struct Coordinator<'a> {
     dispatcher: Dispatcher,
     reading: Reading<'a>,
     members: BTreeMap<MemberId, Member>,
-    /// `None` is the end of a member's messages.
-    answers: SelectAll<BoxStream<'static, (MemberId, Option<v1::ConsumeRequest>)>>,
+    answers: SelectAll<BoxStream<'static, (MemberId, Answer)>>,
     deletions: mpsc::UnboundedSender<Deleted>,
     saved: Bytes,
     saving: Option<Saving<'a>>,
@@ -260,7 +265,8 @@ impl<'a> Coordinator<'a> {
             return Err(Failure::overloaded("members in the group", RETRY_LATER));
         }
         let id = self.dispatcher.join(join.member, batch_events_max as usize, window as usize, Instant::now());
-        let answers = answers.map(Some).chain(futures::stream::iter([None])).map(move |answer| (id, answer));
+        let answers = answers.map(|answer| answer.map_or(Answer::Farewell, |message| Answer::Message(message.kind)));
+        let answers = answers.chain(futures::stream::iter([Answer::Lost])).map(move |answer| (id, answer));
         let (answers, abort) = futures::stream::abortable(answers);
         self.answers.push(answers.boxed());
         let (sender, deliveries) = mpsc::unbounded_channel();
@@ -268,32 +274,40 @@ impl<'a> Coordinator<'a> {
         Ok(Outbox { core: Arc::clone(self.core), member: id, deliveries, deletions: self.deletions.clone() }.into_stream())
     }
 
-    fn answer(&mut self, member: MemberId, answer: Option<v1::ConsumeRequest>) {
-        let is_valid = match answer.map(|answer| answer.kind) {
-            None => return self.remove(member, "the member left without an answer", Ok(())),
-            Some(Some(Kind::Ack(batch))) => self.dispatcher.ack(member, batch, Instant::now()),
-            Some(Some(Kind::Fail(Fail { batch_id, error }))) => self.dispatcher.fail(member, batch_id, &error, Instant::now()),
-            Some(Some(Kind::Join(_)) | None) => false,
+    fn answer(&mut self, member: MemberId, answer: Answer) {
+        let is_valid = match answer {
+            Answer::Farewell => return self.remove(member, None, Ok(())),
+            Answer::Lost => return self.remove_lost(member),
+            Answer::Message(Some(Kind::Ack(batch))) => self.dispatcher.ack(member, batch, Instant::now()),
+            Answer::Message(Some(Kind::Fail(Fail { batch_id, error }))) => {
+                self.dispatcher.fail(member, batch_id, &error, Instant::now())
+            }
+            Answer::Message(Some(Kind::Join(_)) | None) => false,
         };
         if !is_valid {
             let message = "after the Join, send one `ack` or `fail` for each batch of this stream, and nothing else";
-            self.remove(member, "the member sent an invalid message", Err(Failure::new(Reason::Invalid, message)));
+            self.remove(member, None, Err(Failure::new(Reason::Invalid, message)));
         }
     }
 
     fn remove_stalled(&mut self) {
         let gone = self.members.iter().filter(|(_, member)| member.deliveries.is_closed()).map(|(id, _)| *id);
         for member in Vec::from_iter(gone) {
-            self.remove(member, "the member left without an answer", Ok(()));
+            self.remove_lost(member);
         }
         for member in self.dispatcher.stalled(Instant::now()) {
             let message = "this member did not answer a batch within the group's ack timeout, so its batches go to the others";
-            self.remove(member, "no answer within the ack timeout", Err(Failure::new(Reason::Unavailable, message)));
+            self.remove(member, Some("no answer within the ack timeout"), Err(Failure::new(Reason::Unavailable, message)));
         }
     }
 
+    fn remove_lost(&mut self, member: MemberId) {
+        let error = "the member's connection broke";
+        self.remove(member, Some(error), Err(Failure::new(Reason::Unavailable, error)));
+    }
+
     /// Its later answers are never read.
-    fn remove(&mut self, id: MemberId, error: &str, outcome: Result<(), Failure>) {
+    fn remove(&mut self, id: MemberId, error: Option<&str>, outcome: Result<(), Failure>) {
         let Some(member) = self.members.remove(&id) else { return };
         member.answers.abort();
         let _ = member.deliveries.send(Delivery::End(outcome));

@@ -133,10 +133,12 @@ impl Dispatcher {
         self.last_member
     }
 
-    /// Removes a member. Its oldest batch counts as failed, because that may be what made it crash or hang.
-    pub(super) fn leave(&mut self, id: MemberId, error: &str, now: Instant) {
+    /// Removes a member. With an error its oldest batch counts as failed, because that may be what made it crash or hang.
+    pub(super) fn leave(&mut self, id: MemberId, error: Option<&str>, now: Instant) {
         let Some(oldest) = self.members.get(&id).map(|member| member.sent.front().map(|sent| sent.id)) else { return };
-        oldest.into_iter().for_each(|batch| _ = self.fail(id, batch, error, now));
+        if let Some((batch, error)) = oldest.zip(error) {
+            self.fail(id, batch, error, now);
+        }
         let Member { mut ready, sent, .. } = self.members.remove(&id).expect("it is a member");
         for Sent { parts, history, .. } in sent {
             match history {

@@ -163,7 +163,7 @@ pub(crate) async fn join(
     caller.authorize_group(&name, &prefix)?;
     let Some(node) = coordinator_elsewhere(core, &name)? else { return join_here(core, join, prefix, answers, deadline).await };
     let first = MemberRequest { request: Some(v1::ConsumeRequest { kind: Some(Kind::Join(join)) }), prefix };
-    let rest = answers.map(|answer| MemberRequest { request: Some(answer), prefix: String::new() });
+    let rest = answers.map(|request| MemberRequest { request, prefix: String::new() });
     core.forwarding.consume(&node, futures::stream::iter([first]).chain(rest).boxed()).await
 }
 

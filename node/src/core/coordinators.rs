@@ -10,8 +10,8 @@ use crate::network::proto::{EncodedBatch, GroupResponse, group_request};
 /// Carries each request with the name of its group.
 pub(crate) type Mailbox = mpsc::UnboundedSender<(PersistenceId, Request)>;
 
-/// A member's messages after its join. It leaves when they end.
-pub(crate) type Answers = BoxStream<'static, v1::ConsumeRequest>;
+/// A member's messages after its join. `None` is its farewell. If they end without one, it may have crashed.
+pub(crate) type Answers = BoxStream<'static, Option<v1::ConsumeRequest>>;
 
 /// What a member receives.
 pub(crate) type Batches = BoxStream<'static, Result<EncodedBatch, Failure>>;

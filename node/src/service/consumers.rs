@@ -84,8 +84,9 @@ async fn open(
     let answers = futures::stream::unfold(Some(requests), async |requests| {
         let mut requests = requests?;
         match requests.next().await {
-            Ok(answer) => answer.map(|(answer, _)| (answer, Some(requests))),
-            Err(failure) => (failure.reason() != Reason::Unavailable).then(|| (v1::ConsumeRequest::default(), None)),
+            Ok(Some((answer, _))) => Some((Some(answer), Some(requests))),
+            Ok(None) => Some((None, None)),
+            Err(failure) => (failure.reason() != Reason::Unavailable).then(|| (Some(v1::ConsumeRequest::default()), None)),
         }
     });
     let mut batches = groups::join(core, caller, join, answers.boxed(), deadline).await?;

@@ -94,7 +94,7 @@ impl Forwarding for ForwardingService {
         else {
             return Err(Status::invalid_argument("the first message must be a join"));
         };
-        let answers = requests.scan((), |(), request| std::future::ready(request.ok().and_then(|request| request.request)));
+        let answers = requests.scan((), |(), request| std::future::ready(request.ok().map(|request| request.request)));
         let deadline = Instant::now() + core.settings.request_deadline();
         let batches = groups::join_here(&core, join, prefix, answers.boxed(), deadline).await?;
         Ok(Response::new(batches.map_err(Status::from).boxed()))

@@ -209,6 +209,20 @@ async fn stalled_member_loses_its_batch_and_its_late_acknowledgment_counts_for_n
 }
 
 #[tokio::test]
+async fn member_that_leaves_cleanly_blames_no_event() {
+    let cluster = Cluster::bootstrap_stable(3, 1).await;
+    create(&cluster, GroupSettings::default()).await;
+    write(&cluster, "a", [event(1, b"x")]).await;
+    for node in 1..=3 {
+        let mut member = Member::join(&cluster, node, 0).await;
+        member.next().await.expect("is delivered");
+        member.leave().await;
+        let group = until(&cluster, "it is gone", |group| group.members.is_empty()).await;
+        assert_eq!((group.lag_events, group.failing, group.last_error), (1, vec![], String::new()));
+    }
+}
+
+#[tokio::test]
 async fn parked_id_survives_a_restart_and_continues_after_a_skip_or_a_retry() {
     let mut cluster = Cluster::bootstrap_stable(1, 2).await;
     create(&cluster, GroupSettings { tag: "red".to_owned(), attempts_max: 1, ..GroupSettings::default() }).await;

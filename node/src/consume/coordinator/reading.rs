@@ -23,13 +23,15 @@ use crate::read::subscribe::moved;
 const BUFFER_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The pause after reaching a shard's end. It lets batches fill up, which saves more than it delays.
 const POLL_PAUSE: Duration = Duration::from_millis(5);
+/// The lag is partial if no read that started within this time has reached a growing shard's end.
+const POLL_OVERDUE: Duration = Duration::from_millis(200);
 /// Counting a backlog pauses for this many times as long as it has run.
 const COUNT_PAUSE_FACTOR: u32 = 4;
 
 enum Found {
     Page(usize, Page),
     CaughtUp(PersistenceId, Vec<Event>, Option<SequenceNumber>),
-    Count { shard: usize, events: u64, to: Position, started: Instant },
+    Count { shard: usize, events: u64, to: Position },
 }
 
 struct ShardReads {
@@ -38,6 +40,8 @@ struct ShardReads {
     backlog: Backlog,
     /// No page starts before this.
     next_at: Instant,
+    /// The start of the latest read that reached the shard's end.
+    at_end: Option<Instant>,
 }
 
 pub(super) struct Reading<'a> {
@@ -45,7 +49,8 @@ pub(super) struct Reading<'a> {
     shards: Vec<ShardReads>,
     /// The shard whose turn it is.
     turn: usize,
-    running: Option<BoxFuture<'a, Result<Found, Failure>>>,
+    /// The read and its start.
+    running: Option<(BoxFuture<'a, Result<Found, Failure>>, Instant)>,
     count_at: Instant,
     pub deleted: u64,
 }
@@ -53,7 +58,7 @@ pub(super) struct Reading<'a> {
 impl<'a> Reading<'a> {
     pub(super) fn new(reader: Reader<'a>, group: &StoredGroup) -> Self {
         let now = Instant::now();
-        let shard = |read: &u64| ShardReads { read: Position(*read), backlog: Backlog::default(), next_at: now };
+        let shard = |read: &u64| ShardReads { read: Position(*read), backlog: Backlog::default(), next_at: now, at_end: None };
         let shards = group.read.iter().map(shard).collect();
         Self { reader, shards, turn: 0, running: None, count_at: now, deleted: group.deleted_events }
     }
@@ -71,31 +76,40 @@ impl<'a> Reading<'a> {
         self.shards[shard].backlog.counted_to().unwrap_or(buffer.cursor(shard))
     }
 
-    /// The matching events beyond the cursors, and whether much of the backlog is still uncounted.
+    /// The matching events beyond the cursors, and whether that is only a lower bound.
     pub(super) fn unread(&self, buffer: &Buffer) -> (u64, bool) {
         /// What a busy shard may commit between two polls.
         const UNCOUNTED_MAX: u64 = 10_000;
         let unknown =
             |shard: usize| self.reader.core.shards[shard].newest_position().0.saturating_sub(self.known_to(buffer, shard).0);
-        let unknown = (0..self.shards.len()).map(unknown).sum();
+        let total = (0..self.shards.len()).map(unknown).sum();
         if !self.has_filter() {
-            return (unknown, false);
+            return (total, buffer.is_catching_up());
         }
-        (self.shards.iter().map(|shard| shard.backlog.events()).sum(), unknown > UNCOUNTED_MAX)
+        // An empty buffer must not pass for an idle group while its next read is slow.
+        let is_overdue =
+            |shard: usize| unknown(shard) > 0 && self.shards[shard].at_end.is_none_or(|at| at.elapsed() > POLL_OVERDUE);
+        let is_waiting = buffer.size().events == 0 && (0..self.shards.len()).any(is_overdue);
+        (
+            self.shards.iter().map(|shard| shard.backlog.events()).sum(),
+            total > UNCOUNTED_MAX || is_waiting || buffer.is_catching_up(),
+        )
     }
 
     /// Completes one read. Cancel safe, and it must be cancelled when the buffer changes.
     pub(super) async fn step(&mut self, dispatcher: &mut Dispatcher, has_members: bool) -> Result<(), Failure> {
         if self.running.is_none() {
-            self.running = Some(self.next(&dispatcher.buffer, has_members).await?);
+            self.running = Some((self.next(&dispatcher.buffer, has_members).await?, Instant::now()));
         }
-        let found = self.running.as_mut().expect("a read is running").await;
+        let (read, started) = self.running.as_mut().expect("a read is running");
+        // Events are as old as the start of their read: a deletion may commit while it stalls.
+        let (found, started) = (read.await, *started);
         self.running = None;
         let now = Instant::now();
         match found? {
-            Found::Page(shard, page) => self.add_page(dispatcher, shard, page, now),
-            Found::CaughtUp(id, events, next) => dispatcher.add_caught_up(id, events, next, now),
-            Found::Count { shard, events, to, started } => {
+            Found::Page(shard, page) => self.add_page(dispatcher, shard, page, started),
+            Found::CaughtUp(id, events, next) => dispatcher.add_caught_up(id, events, next, started),
+            Found::Count { shard, events, to } => {
                 self.shards[shard].backlog.count(to, events);
                 self.count_at = now + ((now - started) * COUNT_PAUSE_FACTOR).max(EMPTY_POLL_PAUSE);
             }
@@ -134,10 +148,9 @@ impl<'a> Reading<'a> {
         let (shard, after) = any_due.await.0?;
         self.turn = shard + 1;
         if !has_room {
-            let started = Instant::now();
             return Ok(reader
                 .count(&shards[shard], after)
-                .map_ok(move |(events, to)| Found::Count { shard, events, to, started })
+                .map_ok(move |(events, to)| Found::Count { shard, events, to })
                 .boxed());
         }
         // A page is either repeated or new as a whole, so that no deletion is counted twice.
@@ -145,7 +158,7 @@ impl<'a> Reading<'a> {
         Ok(reader.page(&shards[shard], after, to).map_ok(move |page| Found::Page(shard, page)).boxed())
     }
 
-    fn add_page(&mut self, dispatcher: &mut Dispatcher, shard: usize, mut page: Page, now: Instant) {
+    fn add_page(&mut self, dispatcher: &mut Dispatcher, shard: usize, mut page: Page, started: Instant) {
         let (has_filter, reads) = (self.has_filter(), &mut self.shards[shard]);
         let deleted = if has_filter {
             let hidden = page.deleted.len() as u64;
@@ -159,8 +172,9 @@ impl<'a> Reading<'a> {
             (reads.read, self.deleted) = (page.reached, self.deleted + deleted);
         }
         if page.is_at_end {
-            reads.next_at = now + if page.events.is_empty() { EMPTY_POLL_PAUSE } else { POLL_PAUSE };
+            reads.at_end = Some(started);
+            reads.next_at = Instant::now() + if page.events.is_empty() { EMPTY_POLL_PAUSE } else { POLL_PAUSE };
         }
-        dispatcher.add_page(shard, page.events, page.reached, now);
+        dispatcher.add_page(shard, page.events, page.reached, started);
     }
 }

@@ -59,7 +59,7 @@ impl World {
     }
 
     fn leave(&mut self, member: MemberId) {
-        self.dispatcher.leave(member, "left", self.now);
+        self.dispatcher.leave(member, member.is_multiple_of(2).then_some("crashed"), self.now);
         self.members.retain(|other| *other != member);
         for (_, batch) in self.unanswered.extract_if(.., |(owner, _)| *owner == member) {
             assert!(!self.dispatcher.ack(member, batch.id, self.now), "a late acknowledgment is rejected");
