@@ -40,7 +40,14 @@ impl Source {
         let mut writers = claim(run.cairn, &format!("{name}|"), journals).await?;
         append_to_each(&mut writers, &NewEvent::from(Bytes::new()).tagged(name)).await?;
         let read_journal = ReadJournal::new(run.cairn.clone());
-        let first = read_journal.current_events_by_tag(name, &Offset::START).await?;
+        // An offset is valid only for its own filter, or for a narrower slice range.
+        let first = match readers {
+            Readers::Tag => read_journal.current_events_by_tag(name, &Offset::START).await?,
+            Readers::Slices(_) => {
+                let all = ReadJournal::slice_ranges(1).remove(0);
+                read_journal.current_events_by_slices(Some(name), all, &Offset::START).await?
+            }
+        };
         let offset = first.try_fold(Offset::START, async |_, envelope| Ok(envelope.offset)).await?;
         Ok((Self { read_journal, name: name.to_owned(), readers, offset }, writers))
     }
