@@ -106,6 +106,8 @@ class ConsumerTest {
     EventBatch good = next(batches);
     assertEquals(List.of("a"), events(good));
     good.ack();
+    // The id is listed as failing only once it has failed alone.
+    awaitShown("poison", "\"poison|bad\"");
     fixture.cluster().run("consumer", "skip", "poison", "poison|bad");
     assertEquals(List.of("behind"), events(next(batches)));
   }
