@@ -35,7 +35,7 @@ enum Mishap {
     Leaves,
     /// Its connection closes.
     Dies,
-    /// It neither reads nor answers for up to three ack timeouts, and then goes on as if it still had its batches.
+    /// It neither reads nor answers for up to three ack timeouts, and then continues as if it still had its batches.
     Stalls,
 }
 

@@ -46,7 +46,7 @@ class Attempt:
     async def stream[R: Message](
         self, method: str, request: Message | AsyncIterator[Message], response: type[R]
     ) -> AsyncGenerator[AsyncIterator[R]]:
-        """The responses of a call that has no deadline, but fails if the node falls silent."""
+        """The responses of a call that has no deadline, but fails if the node stops responding."""
         call = self._start("unary_stream" if isinstance(request, Message) else "stream_stream", method, request, response, None)
         try:
             yield _Responses(aiter(call), self._silence)

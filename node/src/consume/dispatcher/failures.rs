@@ -18,7 +18,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 const ERROR_BYTES_MAX: usize = 200;
 /// A member whose new batches fail this often in a row is broken itself, or its destination is.
 const MEMBER_FAILURES_MAX: u32 = 3;
-/// The room for holds in a group's record. A skip may use more, because it is how a stopped group goes on.
+/// The size limit of the holds in a group's record. A skip may exceed it, because that is how a stopped group resumes.
 const PARKED_BYTES_MAX: usize = 24 * 1024;
 const HOLD_BYTES_MAX: usize = 28 * 1024;
 const FAILING_LISTED_MAX: usize = 100;
