@@ -110,11 +110,13 @@ fn is_ahead_on_disk(keyspace: &FjallKeyspace) -> bool {
 fn passes(keyspace: &FjallKeyspace, is_wanted: &dyn Fn() -> bool) -> fjall::Result<CompactionOutcome> {
     let FirstPass { ingestions, ran_at } = &keyspace.first_pass;
     let (ingested, mut ran_at) = (ingestions.load(Ordering::Acquire), ran_at.lock().unwrap_or_else(PoisonError::into_inner));
-    let is_first_pass_done = ran_at.take() == Some(ingested) && has_released_files(keyspace);
+    let is_first_pass_done = ran_at.take() == Some(ingested);
     if !is_first_pass_done && let ControlFlow::Break(ended) = pass_within_free_space(keyspace, &[])? {
         return Ok(ended);
     }
-    let ended = further_passes(keyspace, is_wanted)?;
+    // A reader may have pinned the files of the pass that was postponed.
+    let is_pinned = is_first_pass_done && !has_released_files(keyspace) && !release_obsolete_files(keyspace)?;
+    let ended = if is_pinned { pinned_by_reader() } else { further_passes(keyspace, is_wanted)? };
     if ended != CompactionOutcome::Done {
         *ran_at = Some(ingested);
     }

@@ -213,15 +213,18 @@ fn relocates_blobs_only_with_enough_free_space() {
 fn postponed_compaction_repeats_first_pass_only_after_ingestion() {
     let dir = tempfile::tempdir().expect("a directory");
     let (engine, free) = open_with_free(dir.path());
+    engine.compactor.stop();
     let keyspace = engine.open("t").expect("opens");
     let full = fill_and_remove_three_quarters(&*keyspace);
     free.store(FREE_BYTES_MIN + full / 64, Ordering::SeqCst);
     let raw = engine.database.keyspace("t", || engine.options()).expect("opens");
-    let versions = [(); 3].map(|()| {
+    let largest_ssts = [(); 3].map(|()| {
         assert!(matches!(keyspace.compact(&|| true), Ok(CompactionOutcome::Postponed { .. })));
-        raw.tree.current_version().id()
+        // Changes the version but no row, as fjall's worker does when it moves a run.
+        ingest_dummy(&raw).expect("ingests");
+        raw.tree.current_version().iter_tables().max_by_key(|table| table.metadata.item_count).expect("has rows").id()
     });
-    assert_eq!(versions, [versions[0]; 3]);
+    assert_eq!(largest_ssts, [largest_ssts[0]; 3]);
     keyspace.ingest(&mut (0..1024).step_by(4).map(|number| (key(number), None))).expect("ingests");
     assert_eq!(keyspace.compact(&|| true), Ok(CompactionOutcome::Done));
     assert!(keyspace.disk_bytes() < full / 100, "{} of {full}", keyspace.disk_bytes());
