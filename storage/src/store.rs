@@ -28,6 +28,7 @@ mod settings;
 mod state;
 mod subscribers;
 mod time_index;
+mod watches;
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -50,6 +51,7 @@ pub(crate) use install_lock::InstallLock;
 use read::queue::ReadQueue;
 use state::State;
 use subscribers::Subscribers;
+use watches::Watches;
 
 pub use apply::ApplyView;
 pub use apply::observer::{AppliedEntry, AppliedObserver};
@@ -63,6 +65,7 @@ pub use read::{
 };
 pub use replacement::{ApplyPause, Replacement};
 pub use subscribers::Subscription;
+pub use watches::{EventFilter, EventWatch};
 
 pub use apply::state_machine::{CairnStateMachine, StateMachine};
 pub use settings::StoreSettings;
@@ -146,6 +149,7 @@ pub(crate) struct Inner {
     failure: watch::Sender<Option<StoreError>>,
     durable: Option<watch::Receiver<Option<u64>>>,
     subscribers: Subscribers,
+    watches: Watches,
     reclaim: Mutex<gc::events::Queue>,
     mass_deletion: Mutex<MassDeletion>,
     corruption: CorruptionMark,
@@ -412,6 +416,7 @@ impl Inner {
             failure: watch::Sender::new(None),
             durable,
             subscribers: Subscribers::new(newest, settings.subscriptions_max, seed),
+            watches: Watches::new(newest),
             reclaim: Mutex::new(gc::events::Queue::new(opened.removals, opened.rows_removed, position_gc)),
             mass_deletion: Mutex::new(MassDeletion::new(settings.mass_deletion_events_min, Instant::now())),
             corruption: CorruptionMark::new(opened.corruption),
@@ -491,6 +496,7 @@ impl Inner {
         // A freshly installed generation contains no deleted rows.
         *self.reclaim() = gc::events::Queue::new(removals, 0, PositionGc::new(self.settings.hash_seed, newest));
         // Order matters: a reader that waited for an entry asks for the newest position next.
+        self.watches.reset(newest);
         self.subscribers.reset(newest);
         self.progress.send_replace(progress);
         drop(old);

@@ -158,6 +158,11 @@ impl SubscribeCursor {
         self.shards.clone().all(|shard| self.offset.positions[shard] >= self.opened_at[shard])
     }
 
+    /// Lets `skip` move the position of each shard that is read over events that do not match. It gets the shards in order.
+    pub fn skip(&mut self, mut skip: impl FnMut(Position) -> Position) {
+        self.offset.positions[self.shards.clone()].iter_mut().for_each(|position| *position = skip(*position));
+    }
+
     /// Gives the turn to the next shard.
     pub fn pass(&mut self) {
         let next = usize::from(self.shard().0) + 1;

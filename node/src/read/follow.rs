@@ -18,7 +18,7 @@ use cairn_api::{Follow, FollowShard};
 use cairn_machine::{PersistenceId, Position, SequenceNumber};
 use cairn_raft::ReadError;
 use cairn_storage::StoreError;
-use cairn_storage::store::{PositionsPage, PositionsRead, Replay as PageRead};
+use cairn_storage::store::{EventFilter, PositionsPage, PositionsRead, Replay as PageRead};
 use tokio::time::Instant;
 
 use super::replay::{PAGE_BYTES_TARGET, PAGE_EVENTS_MAX};
@@ -31,8 +31,8 @@ use crate::error::rpc_error;
 /// and may read shard or tag rows that do not fit.
 pub(crate) const SHARD_PAGE_EVENTS_MAX: usize = 2_048;
 pub(crate) const SHARD_PAGE_BYTES_TARGET: usize = 512 * 1024;
-/// Pause after a shard poll that matched nothing. Otherwise a thousand subscribers of rare events would each poll at every
-/// commit.
+/// Pause after a shard poll that matched nothing. A watch does not know times or separate grants, so it may wake a subscriber at
+/// every commit.
 pub(crate) const EMPTY_POLL_PAUSE: Duration = Duration::from_millis(20);
 /// Pause after a poll that sent events. Otherwise every entry of a busy shard would be one message per subscriber.
 pub(crate) const POLL_PAUSE: Duration = Duration::from_millis(1);
@@ -209,7 +209,11 @@ struct Cursor<'a> {
 
 impl Cursor<'_> {
     async fn run(&mut self, sink: &Sink<v1::FollowShardResponse>) -> Result<(), End> {
-        let mut newest = self.shard.store().newest_position();
+        let (prefix, mut filter) = (self.visible.common_prefix().to_owned(), EventFilter::default());
+        if !self.follow.beginnings {
+            filter = EventFilter { tag: self.follow.tag.clone(), slices: self.follow.slices, ..filter };
+        }
+        let mut watch = self.shard.store().watch(EventFilter { prefix, ..filter });
         loop {
             self.pages(sink).await?;
             if let Some(end) = self.end {
@@ -219,16 +223,15 @@ impl Cursor<'_> {
                 }
                 return sink.send(v1::FollowShardResponse { end: true, ..self.response(ShardPage::default()) }).await;
             }
-            let followed_to = self.followed_to;
-            let moved = async { newest.wait_for(|newest| *newest > followed_to).await.is_ok() };
-            tokio::select! {
+            let is_progress_due = tokio::select! {
                 biased;
-                is_open = moved => if !is_open { return Ok(()) },
-                contact = confirm_leader_contact(self.shard, self.due) => {
-                    contact?;
-                    sink.send(self.response(ShardPage::default())).await?;
-                    self.due = Due::next(self.core);
-                }
+                () = watch.wait_after(self.followed_to) => false,
+                contact = confirm_leader_contact(self.shard, self.due) => contact.map(|()| true)?,
+            };
+            self.followed_to = watch.skip(self.followed_to);
+            if is_progress_due {
+                sink.send(self.response(ShardPage::default())).await?;
+                self.due = Due::next(self.core);
             }
         }
     }

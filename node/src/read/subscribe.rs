@@ -11,7 +11,7 @@ use cairn_api::v1::{self, Failure};
 use cairn_api::{Subscribe, SubscribeCursor};
 use cairn_machine::Position;
 use cairn_storage::StoreError;
-use cairn_storage::store::PositionsRead;
+use cairn_storage::store::{EventFilter, EventWatch, PositionsRead};
 use futures::FutureExt;
 use futures::future::{select_all, try_join_all};
 use tokio::sync::Notify;
@@ -53,9 +53,12 @@ pub(crate) async fn open(
         let (core, shards, progress_due) = (&*shared, &shared.shards[indexes], Notify::new());
         // A `current` stream needs no further commits.
         let tailed = if subscribe.current { &[] } else { shards };
+        let filter =
+            EventFilter { tag: subscribe.tag.clone(), prefix: visible.common_prefix().to_owned(), slices: subscribe.slices };
         let mut subscriber = Subscriber {
             core,
             shards,
+            watches: tailed.iter().map(|shard| shard.store().watch(filter.clone())).collect(),
             subscribe,
             visible,
             is_old_client,
@@ -101,6 +104,8 @@ struct Subscriber<'a> {
     core: &'a Core,
     /// The shards that are read.
     shards: &'a [Shard],
+    /// One for each shard, unless the stream is `current`.
+    watches: Vec<EventWatch>,
     subscribe: Subscribe,
     /// Includes the request's prefix.
     visible: Visible,
@@ -123,6 +128,7 @@ impl Subscriber<'_> {
         self.choose_offset_version().await;
         loop {
             let mut round = Round::default();
+            self.skip_unmatched();
             for _ in self.shards {
                 self.send_next_shard(&mut round).await?;
                 if self.cursor.is_caught_up() && !self.has_reported_caught_up {
@@ -139,15 +145,26 @@ impl Subscriber<'_> {
                 continue;
             }
             tokio::time::sleep(if round.has_events { POLL_PAUSE } else { EMPTY_POLL_PAUSE }).await;
-            let positions = self.cursor.offset().positions();
-            let moves = self.shards.iter().map(|shard| moved(shard, positions[usize::from(shard.id.0)]).boxed());
-            let any_moved = select_all(moves);
+            self.wait_for_match(progress_due).await?;
+        }
+    }
+
+    async fn wait_for_match(&mut self, progress_due: &Notify) -> Result<(), End> {
+        loop {
+            let positions = &self.cursor.offset().positions()[usize::from(self.shards[0].id.0)..];
+            let matches = self.watches.iter_mut().zip(positions).map(|(watch, position)| watch.wait_after(*position).boxed());
             tokio::select! {
                 biased;
-                (moved, ..) = any_moved => moved?,
-                () = progress_due.notified() => self.report_progress().await?,
+                _ = select_all(matches) => return Ok(()),
+                () = progress_due.notified() => {}
             }
+            self.report_progress().await?;
         }
+    }
+
+    fn skip_unmatched(&mut self) {
+        let mut watches = self.watches.iter_mut();
+        self.cursor.skip(|position| watches.next().map_or(position, |watch| watch.skip(position)));
     }
 
     /// The client may resume on any member, so all must be able to read its offsets.
@@ -159,6 +176,7 @@ impl Subscriber<'_> {
     async fn report_progress(&mut self) -> Result<(), End> {
         // A stream can outlast a rolling upgrade.
         self.choose_offset_version().await;
+        self.skip_unmatched();
         self.send(self.cursor.progress()).await
     }
 
@@ -221,9 +239,4 @@ impl Subscriber<'_> {
         self.core.metrics.replayed_events.inc_by(message.events.len() as u64);
         self.sink.send(message).await
     }
-}
-
-/// Waits until a shard has an event after `position`.
-pub(crate) async fn moved(shard: &Shard, position: Position) -> Result<(), Failure> {
-    shard.store().newest_position().wait_for(|newest| *newest > position).await.map(drop).map_err(|_| rpc_error::stopping())
 }

@@ -6,6 +6,7 @@
 pub(super) mod chunk;
 mod heads;
 pub(super) mod journal;
+pub(super) mod prefixes;
 
 use cairn_machine::{PersistenceId, Slice};
 
@@ -15,6 +16,7 @@ use crate::seeded::Seeded;
 use chunk::ChunkCache;
 use heads::RecentHeads;
 use journal::JournalCache;
+use prefixes::PrefixCache;
 
 /// The capacity of the caches of persistence ids and of watermarks, which take a few megabytes each.
 const NAMES_CACHED_MAX: u64 = 64 * 1024;
@@ -29,6 +31,7 @@ pub(crate) struct Caches {
     /// Of heads that are not in memory, each with the index of the last flushed entry when it was read.
     pub(crate) watermarks: JournalCache<(u64, Watermarks), NAMES_CACHED_MAX>,
     pub(crate) slices: JournalCache<Slice, SLICES_CACHED_MAX>,
+    pub(crate) prefixes: PrefixCache,
     pub(crate) sorted_runs: SortedRuns,
 }
 
@@ -40,6 +43,7 @@ impl Caches {
             names: JournalCache::new(),
             watermarks: JournalCache::new(),
             slices: JournalCache::new(),
+            prefixes: PrefixCache::default(),
             sorted_runs: SortedRuns::default(),
         }
     }

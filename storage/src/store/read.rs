@@ -22,6 +22,7 @@ pub use journals::JournalsPage;
 pub use positions::{PositionedEvent, PositionedEvents, PositionsPage, PositionsRead};
 pub use snapshots::SnapshotsPage;
 
+use super::watches::{EventFilter, EventWatch};
 use queue::Size;
 
 use super::apply::read_head;
@@ -54,6 +55,12 @@ impl ShardStore {
     #[must_use]
     pub fn newest_position(&self) -> tokio::sync::watch::Receiver<Position> {
         self.inner.subscribers.position()
+    }
+
+    /// Watches for new events that match `filter`.
+    #[must_use]
+    pub fn watch(&self, filter: EventFilter) -> EventWatch {
+        self.inner.watches.watch(filter)
     }
 
     /// The progress of small, large and by-position engine reads, in that order. Reads served from memory are not counted.

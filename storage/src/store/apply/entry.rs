@@ -116,6 +116,7 @@ impl Inner {
         state.evict_heads(batch.commands.len() + HEAD_BATCH);
         // Only a flush frees the dirty heads beyond the table's limits.
         state.active.bytes += state.heads.excess_bytes().saturating_sub(excess_before);
+        self.watches.advance(state)?;
         self.subscribers.advance(newest_position(state.shard()), &changed);
         Ok(decisions)
     }

@@ -201,17 +201,26 @@ impl Inner {
         read: PositionsRead,
     ) -> Result<PositionsPage<Events>, StoreError> {
         let _reader = self.readers.enter();
-        let (keyspace, caches, end, generation) = {
+        let (keyspace, caches, memory_from, end, generation) = {
             let state = self.state();
-            (Arc::clone(&state.keyspace), Arc::clone(&state.caches), state.shard().next_position, state.generation)
+            let (keyspace, caches) = (Arc::clone(&state.keyspace), Arc::clone(&state.caches));
+            (keyspace, caches, state.first_position(), state.shard().next_position, state.generation)
         };
         let mut page = Page::new(index, read, end);
+        let rare = caches.prefixes.get(&*keyspace, prefix, page.next(), memory_from)?;
+        if let Some(rare) = rare.as_ref().filter(|rare| rare.journals.is_empty()) {
+            page.move_to(rare.before);
+        }
         let mut finder = Finder::new(self, &*keyspace, &caches, index, read.include_deleted);
         let (from, mut examined) = (page.next(), 0);
         while !page.is_done() && examined < EXAMINED_MAX && page.next().0 - from.0 < STEP_POSITIONS {
             let mut step = index.step(self, &*keyspace, page.next())?;
             examined += step.wanted.len();
             step.wanted.retain(|wanted| !wanted.is_removed());
+            if let Some(rare) = &rare {
+                step.wanted
+                    .retain(|wanted| wanted.position >= rare.before || rare.journals.binary_search(&wanted.journal).is_ok());
+            }
             let name_of = |journal| finder.name(journal).inspect(|_| self.reads.record_lookup());
             keep_slices(&caches, &mut step.wanted, read.slices, name_of)?;
             keep_prefix(&mut step.wanted, prefix, name_of)?;
@@ -365,6 +374,35 @@ mod tests {
                 harness.lose_row(crate::keys::Family::Chunk, 0);
             }
         }
+    }
+
+    #[tokio::test]
+    async fn rare_prefix_needs_no_other_names_and_finds_later_journals() {
+        let mut harness = Harness::new(Backend::memory(), small(usize::MAX)).await;
+        let mut written = Vec::new();
+        for round in 0..4 {
+            for name in (0..40).map(|number| format!("{}|{round}{number}", if number == 7 { "rare" } else { "common" })) {
+                harness.append(&name, 1).await;
+                written.push(name);
+            }
+            // Some rounds leave new journals in memory, and the others flush them behind the cached list.
+            if round != 2 {
+                harness.flush().await;
+            }
+            for prefix in ["rare|", "rare|3", "common|", "none"] {
+                let (mut found, mut read) = (Vec::new(), PositionsRead { events_max: 2, ..PositionsRead::ALL });
+                while read.from.0 <= written.len() as u64 {
+                    let page = harness.store().read_matching(None, prefix, read).await.expect("reads");
+                    found.extend(page.events.into_iter().map(|found| found.persistence_id.as_str().to_owned()));
+                    read.from = page.next;
+                }
+                assert!(found.iter().eq(written.iter().filter(|name| name.starts_with(prefix))), "{prefix}: {found:?}");
+            }
+        }
+        let lookups = || harness.store().reads().iter().map(|reads| reads.ended).sum::<u64>();
+        let before = lookups();
+        assert_eq!(harness.store().read_matching(None, "rare", PositionsRead::ALL).await.expect("reads").events.len(), 4);
+        assert!(lookups() - before < 20, "{} lookups among 160 journals", lookups() - before);
     }
 
     #[tokio::test]

@@ -85,7 +85,7 @@ impl<'a, Events: PositionedEvents> Page<'a, Events> {
         Ok(())
     }
 
-    fn move_to(&mut self, position: Position) {
+    pub(super) fn move_to(&mut self, position: Position) {
         self.next = position.clamp(self.next, self.end);
     }
 
