@@ -104,7 +104,7 @@ impl Measure {
             Point::Storm => Self::STORM,
             Point::Failover => Self::WAIT,
             Point::Steady => Self::P9999,
-            Point::Growth => Self::EVENTS_OF_BASELINE,
+            Point::Growth | Point::Consumed | Point::Watched => Self::EVENTS_OF_BASELINE,
             Point::Replace => Self::FILLED,
             _ => Self::EVENTS,
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
+use tokio::task::JoinSet;
 
 use crate::plan::Point;
 use crate::process::Server;
@@ -48,7 +49,7 @@ pub trait Contender: Send + Sync {
 
     /// The reason why this system skips `point`, or `None` if it runs it.
     fn skip_reason(&self, point: Point) -> Option<&'static str> {
-        (point.is_cairn_only() || point.is_for_closest_peer()).then_some(NOT_MEASURED)
+        (point.is_cairn_only() || point.is_for_closest_peer() || point == Point::CatchUp).then_some(NOT_MEASURED)
     }
 
     /// Starts a cluster in an empty directory and waits until it serves.
@@ -119,6 +120,21 @@ pub trait System: Send + Sync {
         bail!(NOT_MEASURED)
     }
 
+    /// Creates the cluster's one consumer group, for all events from the first on, or only for those that follow.
+    async fn create_group(&self, _from_start: bool) -> Result<()> {
+        bail!(NOT_MEASURED)
+    }
+
+    /// Joins that group.
+    async fn group_member(&self) -> Result<Box<dyn GroupMember>> {
+        bail!(NOT_MEASURED)
+    }
+
+    /// Opens subscriptions to different tags and prefixes that no event has. Each task ends only if it gets an event or an error.
+    async fn subscribe_idly(&self, _subscribers: usize) -> Result<JoinSet<()>> {
+        bail!(NOT_MEASURED)
+    }
+
     /// Runs routine maintenance before a point, so that the measurement neither pays for it nor suffers from its absence.
     async fn run_maintenance(&self) -> Result<()> {
         Ok(())
@@ -140,7 +156,7 @@ pub trait System: Send + Sync {
     }
 
     /// Stops all servers gracefully, starts them again, and waits until they serve and the readers are connected. The cluster is
-    /// only used for recoveries afterwards.
+    /// only read afterwards.
     async fn restart_all(&self) -> Result<()> {
         bail!(NOT_MEASURED)
     }
@@ -153,6 +169,16 @@ pub trait System: Send + Sync {
 
     /// Stops every process and waits for it to exit.
     async fn stop(&self);
+}
+
+/// A member of a consumer group.
+#[async_trait]
+pub trait GroupMember: Send {
+    /// Waits for events, acknowledges them, and returns their number.
+    ///
+    /// # Errors
+    /// Fails if the membership ends.
+    async fn consume(&mut self) -> Result<u64>;
 }
 
 /// The end of a journal, as its writer knows it.

@@ -15,6 +15,7 @@
 
 mod actors;
 mod comparison;
+mod consumers;
 mod contender;
 mod cost;
 mod document;
@@ -35,7 +36,7 @@ mod tables;
 mod work;
 
 pub use comparison::{Better, Comparison, Figure, Measure};
-pub use contender::{Contender, Skipped, System, Tail, Writer};
+pub use contender::{Contender, GroupMember, Skipped, System, Tail, Writer};
 pub use document::{DocumentError, replace_figures};
 pub use failover::Failover;
 pub use machine::{Machine, RealDisk};

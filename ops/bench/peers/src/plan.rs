@@ -60,6 +60,12 @@ pub enum Point {
     Failover,
     /// Median time until a killed node with a million events serves again, over five restarts.
     Restart,
+    /// After a restart of all servers, a new group of four members consumes and acknowledges a backlog of single events.
+    CatchUp,
+    /// 128 writers with a group of four members that consumes their events, against the same writers alone.
+    Consumed,
+    /// 128 writers with 1,000 subscribers that match nothing, against the same writers alone.
+    Watched,
     /// Long: 128 concurrent writers append to random journals out of 100,000 for a minute.
     Scattered,
     /// Long: 30,000 writes per second for ten minutes, each timed from its scheduled start.
@@ -156,13 +162,15 @@ impl Point {
 
     /// Whether the point needs its own cluster.
     pub(crate) fn needs_own_cluster(self) -> bool {
-        self.is_long() || Self::HEADLINE.contains(&self) || matches!(self, Self::Disk | Self::DiskSingles | Self::Restart)
+        self.is_long()
+            || Self::HEADLINE.contains(&self)
+            || matches!(self, Self::Disk | Self::DiskSingles | Self::Restart | Self::CatchUp | Self::Consumed | Self::Watched)
     }
 
     /// Whether only Cairn runs the point. The other systems do not report exactly when a node serves again, and would need hours
-    /// for these long points or fail to sustain their rate.
+    /// for these long points or fail to sustain their rate. The last two compare Cairn with itself.
     pub(crate) fn is_cairn_only(self) -> bool {
-        matches!(self, Self::Restart | Self::Steady | Self::Growth | Self::Replace)
+        matches!(self, Self::Restart | Self::Steady | Self::Growth | Self::Replace | Self::Consumed | Self::Watched)
     }
 
     /// Whether only Cairn and batched PostgreSQL run the point.
@@ -195,6 +203,9 @@ impl fmt::Display for Point {
             Self::ReplaySingles => "replay, many journals, single writes",
             Self::Mixed => "mixed: 128 writers, 16 readers",
             Self::Storm => "recovery storm, 128 writers",
+            Self::CatchUp => "catch-up of a consumer group",
+            Self::Consumed => "128 writers and a consumer group",
+            Self::Watched => "128 writers and idle subscribers",
             Self::Scattered => "writes scattered over many journals",
             Self::Steady => "steady writes",
             Self::Growth => "large cluster, 128 writers",
@@ -215,7 +226,7 @@ impl fmt::Display for Point {
 pub struct Sizes {
     /// Events in the long journal.
     pub long_events: usize,
-    /// Number of short journals.
+    /// Number of short journals, and of idle subscribers.
     pub journals: usize,
     /// Events per short journal.
     pub journal_events: usize,
@@ -225,6 +236,8 @@ pub struct Sizes {
     pub highest_clients: usize,
     /// Events stored before the restart point.
     pub restart_events: usize,
+    /// Events stored before the catch-up point.
+    pub backlog_events: usize,
     /// Duration of the idle point, in seconds.
     pub idle_seconds: f64,
     /// Number of journals in the scattered point and in [`Point::Actors100k`]. The other headline points have ten times and a
@@ -251,6 +264,7 @@ impl Default for Sizes {
             disk_events: 300_000,
             highest_clients: 128,
             restart_events: 1_000_000,
+            backlog_events: 500_000,
             idle_seconds: 15.0,
             scattered_journals: 100_000,
             scattered_seconds: 60.0,

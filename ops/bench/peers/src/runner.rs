@@ -22,7 +22,7 @@ use crate::plan::{Append, Plan, Point};
 use crate::process::{POLL_INTERVAL, check_all_running, ids, until_within};
 use crate::report::{ContenderReport, ContenderSamples, Flow, PointReport, Report, Sample};
 use crate::work::{self, Appenders, Dataset, Datasets};
-use crate::{endurance, statistics};
+use crate::{consumers, endurance, statistics};
 
 /// Load time between the warm-up and the kill of the leader.
 const BEFORE_KILL: Duration = Duration::from_secs(1);
@@ -246,6 +246,9 @@ impl Trial<'_> {
                 self.measure_disk(system, work::append_interleaved(system, &point.name(), disk_events)).await
             }
             (Point::Restart, _) => self.measure_restart(system).await,
+            (Point::CatchUp, _) => consumers::catch_up(system, self.plan).await,
+            (Point::Consumed, _) => consumers::append_consumed(system, self.plan).await,
+            (Point::Watched, _) => consumers::append_watched(system, self.plan).await,
             (Point::Scattered, _) => endurance::scattered(system, self.plan).await,
             (Point::Steady, _) => endurance::steady(system, self.plan).await,
             (Point::Growth, _) => self.measure_growth(system).await,

@@ -82,6 +82,18 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
             ],
         },
         Section {
+            title: format!("Four members of a group catch up with {} single events", number(sizes.backlog_events as f64)),
+            rows: each(Point::CatchUp, &[Measure::EVENTS, Measure::SERVERS_MICROS]),
+        },
+        Section {
+            title: "128 writers and a group of four members (baseline: the writers alone)".to_owned(),
+            rows: each(Point::Consumed, &[Measure::EVENTS, Measure::READS, Measure::EVENTS_OF_BASELINE]),
+        },
+        Section {
+            title: format!("128 writers and {} idle subscribers (baseline: the writers alone)", number(sizes.journals as f64)),
+            rows: each(Point::Watched, &[Measure::EVENTS, Measure::EVENTS_OF_BASELINE]),
+        },
+        Section {
             title: "Failover, 128 writers".to_owned(),
             rows: vec![
                 ("longest wait of a writer, ms".to_owned(), Point::Failover, Measure::WAIT),

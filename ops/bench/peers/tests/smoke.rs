@@ -20,6 +20,7 @@ const SIZES: Sizes = Sizes {
     disk_events: 320,
     highest_clients: 8,
     restart_events: 320,
+    backlog_events: 320,
     idle_seconds: 0.3,
     scattered_journals: 300,
     scattered_seconds: 0.3,
@@ -152,7 +153,11 @@ async fn check(name: SystemName) {
             let events = sample.writes.as_ref().expect("measured").events;
             assert!((99..=101).contains(&events), "{events} writes: 100 are scheduled, and late ones count too");
         }
-        assert_eq!(sample.baseline.is_some(), matches!(point.point, Point::Growth | Point::Replace), "{}", point.point);
+        if point.point == Point::CatchUp {
+            assert_eq!(sample.reads.as_ref().map(|reads| reads.events), Some(320));
+        }
+        let has_baseline = matches!(point.point, Point::Growth | Point::Replace | Point::Consumed | Point::Watched);
+        assert_eq!(sample.baseline.is_some(), has_baseline, "{}", point.point);
         if point.point == Point::Replace {
             assert!(sample.filled_bytes_per_second.is_some_and(|bytes| bytes > 0.0), "{sample:?}");
         }

@@ -10,19 +10,22 @@ use std::process::Command;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_bench::free_ports;
 use cairn_client::v1::StatusResponse;
-use cairn_client::{JournalWriter, NewEvent, NodeId, PersistenceId, SequenceNumber, ShardId, Write};
+use cairn_client::{
+    Consumer, GroupStart, JournalWriter, NewEvent, NewGroup, NodeId, PersistenceId, SequenceNumber, ShardId, Write,
+};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::contender::{Contender, Skipped, System, Tail, Writer};
+use crate::contender::{Contender, GroupMember, Skipped, System, Tail, Writer};
 use crate::plan::Point;
-use crate::process::{Server, check_all_running, restart_all, stop_all, until_ready, version_of};
+use crate::process::{POLL_INTERVAL, Server, check_all_running, restart_all, stop_all, until_ready, version_of};
 use crate::shape::{self, Shape};
 use crate::store_counts::StoreCounts;
 
@@ -30,6 +33,7 @@ use crate::store_counts::StoreCounts;
 const VARIABLE_PREFIX: &str = "CAIRN_";
 /// The default. It is set, so that a baseline with another default has the same.
 const SHARDS: u16 = 1;
+const GROUP: &str = "bench";
 /// Enough journals to reach each shard, also if a setting adds a few.
 const RECONNECTING_READS: usize = 16;
 
@@ -281,6 +285,36 @@ impl System for Cluster {
         Ok(self.client()?.journal(journal)?.highest().await?.highest.0)
     }
 
+    async fn create_group(&self, from_start: bool) -> Result<()> {
+        let start = if from_start { GroupStart::Beginning } else { GroupStart::Now };
+        self.client()?.group(GROUP).create(NewGroup { start, ..NewGroup::default() }).await?;
+        Ok(())
+    }
+
+    async fn group_member(&self) -> Result<Box<dyn GroupMember>> {
+        Ok(Box::new(self.client()?.consume(GROUP).start().await?))
+    }
+
+    /// Spreads the subscribers over the nodes, and returns once they are all open.
+    async fn subscribe_idly(&self, subscribers: usize) -> Result<JoinSet<()>> {
+        let open = async |(ordinal, address): (usize, &String)| {
+            let (request, name) = (self.client()?.subscribe().at(address), format!("idle-{ordinal}"));
+            let mut subscription = if ordinal % 2 == 0 { request.tag(name) } else { request.prefix(name) }.start();
+            // The first progress message sets the offset.
+            while subscription.offset().as_bytes().is_empty() {
+                if let Ok(outcome) = tokio::time::timeout(POLL_INTERVAL, subscription.next()).await {
+                    bail!("an idle subscription returned {outcome:?}");
+                }
+            }
+            Ok(async move { drop(subscription.next().await) })
+        };
+        let mut opening = Vec::new();
+        for subscriber in self.addresses.iter().cycle().take(subscribers).enumerate() {
+            opening.push(open(subscriber));
+        }
+        Ok(futures::future::try_join_all(opening).await?.into_iter().collect())
+    }
+
     /// Restarts the nodes, because a node flushes its state store on shutdown.
     async fn flush_and_reclaim(&self) -> Result<()> {
         restart_all(&self.servers).await?;
@@ -336,6 +370,16 @@ impl System for Cluster {
             let _ = replacement.kill().await;
         }
         stop_all(&self.servers).await;
+    }
+}
+
+#[async_trait]
+impl GroupMember for Consumer {
+    async fn consume(&mut self) -> Result<u64> {
+        let batch = self.next().await?.context("the membership has ended")?;
+        let events = batch.events().count();
+        batch.ack();
+        Ok(events as u64)
     }
 }
 

@@ -4,6 +4,9 @@
 //! has atomic batches only from 2.12. A replay uses an ordered push consumer, which a lagging replica may serve. The stream's
 //! leader serves highest sequence numbers.
 //!
+//! A consumer group is one durable pull consumer with explicit acknowledgments, which its members share. Unlike Cairn's, it does not
+//! keep a journal's events in order.
+//!
 //! By default JetStream syncs every two minutes, not before it acknowledges. The synced variant uses `sync_interval: always` if
 //! the server supports it, and otherwise the inherited synchronous-write attribute of its directory.
 
@@ -16,6 +19,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use async_nats::jetstream::consumer::push::OrderedConfig;
+use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, PullConsumer, pull};
 use async_nats::jetstream::message::PublishMessage;
 use async_nats::jetstream::stream::{Config, LastRawMessageErrorKind, StorageType, Stream};
 use async_nats::jetstream::{Context, ContextBuilder};
@@ -26,11 +30,14 @@ use cairn_bench::free_ports;
 use futures::{StreamExt, TryStreamExt};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
-use crate::contender::{Contender, IdempotentBatches, NOT_MEASURED, Skipped, System, Tail, Writer};
+use crate::contender::{Contender, GroupMember, IdempotentBatches, NOT_MEASURED, Skipped, System, Tail, Writer};
 use crate::plan::Point;
 use crate::process::{Server, find_program, restart_all, stop_all, until_ready, until_restarted, version_of};
 
 const STREAM: &str = "events";
+const GROUP: &str = "bench";
+/// What one member may hold unacknowledged, as in Cairn: four batches of 500.
+const MEMBER_WINDOW: usize = 2_000;
 /// Connections to the stream's leader. Most users have one; a few let several socket readers work in parallel.
 const CONNECTIONS: usize = 3;
 /// The NATS client's own timeout. Longer than any writer's attempt timeout, so that the latter applies.
@@ -299,6 +306,24 @@ impl System for Cluster {
         Ok(last(&stream, &subject(journal)).await?.1)
     }
 
+    async fn create_group(&self, from_start: bool) -> Result<()> {
+        let config = pull::Config {
+            durable_name: Some(GROUP.to_owned()),
+            deliver_policy: if from_start { DeliverPolicy::All } else { DeliverPolicy::New },
+            ack_policy: AckPolicy::Explicit,
+            // The default of 1,000 for the whole group would be smaller than the members' windows.
+            max_ack_pending: -1,
+            ..pull::Config::default()
+        };
+        self.stream.create_consumer(config).await?;
+        Ok(())
+    }
+
+    async fn group_member(&self) -> Result<Box<dyn GroupMember>> {
+        let consumer: PullConsumer = self.context().get_consumer_from_stream(GROUP, STREAM).await?;
+        Ok(Box::new(consumer.stream().max_messages_per_batch(MEMBER_WINDOW).messages().await?))
+    }
+
     async fn restart_all(&self) -> Result<()> {
         restart_all(&self.servers).await?;
         for _ in 0..CONNECTIONS {
@@ -334,6 +359,16 @@ impl System for Cluster {
             let _ = tokio::time::timeout(RESPONSE_DEADLINE, disconnect(context.client())).await;
         }
         stop_all(&self.servers).await;
+    }
+}
+
+#[async_trait]
+impl GroupMember for pull::Stream {
+    /// The acknowledgment is sent without waiting for its confirmation.
+    async fn consume(&mut self) -> Result<u64> {
+        let message = self.try_next().await?.context("the consumer has ended")?;
+        message.ack().await.map_err(|error| anyhow::anyhow!(error))?;
+        Ok(1)
     }
 }
 

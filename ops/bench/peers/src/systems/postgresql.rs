@@ -129,7 +129,7 @@ impl Contender for Postgresql {
     fn skip_reason(&self, point: Point) -> Option<&'static str> {
         match point {
             Point::Failover => Some("no automatic failover"),
-            _ if point.is_cairn_only() => Some(NOT_MEASURED),
+            _ if point.is_cairn_only() || point == Point::CatchUp => Some(NOT_MEASURED),
             // The rows are the same, and writing them unbatched takes minutes.
             Point::ActorsRecovery | Point::RecoveryAtScale => {
                 (self.statements == Statements::OnePerWrite).then_some("as batched")
