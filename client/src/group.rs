@@ -118,6 +118,25 @@ impl Group {
         list(&self.client, name).await?.pop().ok_or_else(Error::unexpected_response)
     }
 
+    /// Changes the limits that are `Some`; [`NewGroup`] describes them. The group keeps its progress, and its members join again by
+    /// themselves.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Invalid`] if a limit is out of range.
+    pub async fn set_limits(
+        &self,
+        ack_timeout: Option<Duration>,
+        attempts_max: Option<u32>,
+        parked_max: Option<u32>,
+    ) -> Result<(), Error> {
+        let v1::GroupSettings { ack_timeout_millis, attempts_max, parked_max, .. } =
+            NewGroup { ack_timeout, attempts_max, parked_max, ..NewGroup::default() }.settings()?;
+        let request = v1::UpdateGroupRequest { group: self.name.clone(), ack_timeout_millis, attempts_max, parked_max };
+        let send = |mut groups: Stub, request| async move { groups.update(request).await };
+        call(&self.client, Effect::Command, &mut false, request, send).await.map(drop)
+    }
+
     /// Moves the group forward or back, and releases its parked ids. Its members join again by themselves.
     ///
     /// # Errors

@@ -10,6 +10,7 @@ mod address;
 mod assets;
 mod browse;
 mod cluster;
+mod consumers;
 mod format;
 mod journals;
 mod origin;
@@ -68,10 +69,11 @@ enum Page {
     Snapshots,
     Snapshot,
     Tags,
+    Consumers,
 }
 
 /// All at the top level, so that links are relative and work under any prefix of a proxy.
-const PAGES: [(&str, Page); 7] = [
+const PAGES: [(&str, Page); 8] = [
     ("/", Page::Cluster),
     ("/journals", Page::Journals),
     ("/journal", Page::Journal),
@@ -79,6 +81,7 @@ const PAGES: [(&str, Page); 7] = [
     ("/snapshots", Page::Snapshots),
     ("/snapshot", Page::Snapshot),
     ("/tags", Page::Tags),
+    ("/consumers", Page::Consumers),
 ];
 
 /// Closes the connection of a request.
@@ -170,6 +173,8 @@ async fn serve(console: Arc<Console>, page: Page, request: Request) -> Response 
             Page::Snapshots => console.with_permit(journals::snapshots(&visit)).await,
             Page::Snapshot => console.with_permit(journals::snapshot(&visit)).await,
             Page::Tags => console.with_permit(journals::tagged(&visit)).await,
+            // It waits for peers too.
+            Page::Consumers => consumers::page(&visit).await,
         }
     };
     let late = || Failure::new(Reason::Unavailable, "the node could not read this page in time; try again, or try another node");
@@ -236,13 +241,14 @@ impl Console {
                 section: match page {
                     Page::Cluster => "cluster",
                     Page::Tags => "tags",
+                    Page::Consumers => "consumers",
                     _ => "journals",
                 },
                 node_id: Some(core.identity.node_id.0),
                 can_sign_in: core.gate.is_some() && principal.is_none(),
                 can_sign_out,
                 principal,
-                may_be_stale: page != Page::Cluster
+                may_be_stale: !matches!(page, Page::Cluster | Page::Consumers)
                     && core.readiness.borrow().iter().any(|reason| {
                         !matches!(reason, NotReady::ReadOnly | NotReady::TooFewVoters { .. } | NotReady::Corrupt(_))
                     }),
@@ -298,7 +304,8 @@ fn failed(visit: &Visit, page: Page, failure: &Failure) -> Response {
         _ => (StatusCode::SERVICE_UNAVAILABLE, "Not available"),
     };
     let readable = journals::Readable::of(visit);
-    let may_search = page != Page::Cluster && page != Page::Tags && readable.as_ref().is_none_or(|it| !it.prefixes.is_empty());
+    let may_search = !matches!(page, Page::Cluster | Page::Tags | Page::Consumers)
+        && readable.as_ref().is_none_or(|it| !it.prefixes.is_empty());
     let is_search_useful = may_search && status.is_client_error();
     let page = ProblemPage {
         frame: &visit.frame,

@@ -22,6 +22,10 @@ impl Consumers for ConsumersService {
         Err(not_in_memory())
     }
 
+    async fn update(&self, _: Request<v1::UpdateGroupRequest>) -> Result<Response<v1::GroupChanged>, Status> {
+        Err(not_in_memory())
+    }
+
     async fn seek(&self, _: Request<v1::SeekGroupRequest>) -> Result<Response<v1::GroupChanged>, Status> {
         Err(not_in_memory())
     }

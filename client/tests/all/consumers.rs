@@ -81,6 +81,10 @@ impl Consumers for Coordinator {
         self.respond()
     }
 
+    async fn update(&self, _: Request<v1::UpdateGroupRequest>) -> Result<Response<v1::GroupChanged>, Status> {
+        self.respond()
+    }
+
     async fn seek(&self, _: Request<v1::SeekGroupRequest>) -> Result<Response<v1::GroupChanged>, Status> {
         self.respond()
     }

@@ -62,7 +62,7 @@ pub(super) fn rule_of(path: &str) -> Option<Rule> {
         ("cairn.v1.Consumers", "Consume") => Stream(Need::Prefix(Read)),
         // It shows only what the caller may see.
         ("cairn.v1.Consumers", "List") => Unary(Need::Principal),
-        ("cairn.v1.Consumers", "Create" | "Seek" | "Retry" | "Skip" | "Delete") => Unary(Need::Role(Role::Admin)),
+        ("cairn.v1.Consumers", "Create" | "Update" | "Seek" | "Retry" | "Skip" | "Delete") => Unary(Need::Role(Role::Admin)),
         // Clients route by it.
         ("cairn.v1.Cluster", "Status") => Unary(Need::Principal),
         ("cairn.v1.Cluster", "Add" | "Remove" | "Replace" | "TransferLeader") => Unary(Need::Role(Role::Admin)),

@@ -12,6 +12,8 @@ pub(super) async fn serve(Path(name): Path<String>, headers: HeaderMap) -> Respo
     let (content_type, content) = match name.as_str() {
         "console.css" => (CSS, include_str!("assets/console.css")),
         "console.js" => (JAVASCRIPT, include_str!("assets/console.js")),
+        "chart.js" => (JAVASCRIPT, include_str!("assets/chart.js")),
+        "consumers.js" => (JAVASCRIPT, include_str!("assets/consumers.js")),
         "cluster.js" => (JAVASCRIPT, include_str!("assets/cluster.js")),
         "tail.js" => (JAVASCRIPT, include_str!("assets/tail.js")),
         "logo.svg" => ("image/svg+xml", include_str!("assets/logo.svg")),

@@ -13,7 +13,7 @@ use crate::network::proto::StoredHold;
 /// The memory of a buffered event beside its encoding, including its share of a journal.
 const EVENT_OVERHEAD_BYTES: usize = 256;
 /// The most that a hold takes in the record beside its id and error.
-const HOLD_OVERHEAD_BYTES: usize = 32;
+const HOLD_OVERHEAD_BYTES: usize = 42;
 
 /// An event, encoded as it is sent.
 #[derive(Clone, Debug)]
@@ -23,6 +23,13 @@ pub(super) struct Event {
     pub position: Position,
     pub timestamp: Timestamp,
     pub encoded: Bytes,
+}
+
+impl Event {
+    /// The memory that it takes.
+    pub(super) fn bytes(&self) -> usize {
+        self.encoded.len() + EVENT_OVERHEAD_BYTES
+    }
 }
 
 /// The unfinished events of one id.
@@ -41,12 +48,16 @@ pub(super) struct Hold {
     pub number: SequenceNumber,
     pub position: Position,
     pub state: HoldState,
+    /// Whether this coordinator has seen it parked.
+    pub was_parked: bool,
+    /// Its unfinished events that this coordinator has read and not kept. Those that a catch-up does not find were deleted.
+    passed: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum HoldState {
-    /// Its events wait for an operator. This is the last error.
-    Parked(String),
+    /// Its events wait for an operator. `last` ends the write that fails.
+    Parked { error: String, last: SequenceNumber },
     /// Its events up to the cursor are read from its journal.
     CatchingUp,
     /// The shard's reads supply its events again. The hold ends once the shard's progress says the same.
@@ -81,8 +92,9 @@ impl Buffer {
     pub(super) fn new(finished: &[u64], holds: &[StoredHold]) -> Self {
         let shard = |at: &u64| ShardProgress { cursor: Position(*at), finished: Position(*at), oldest: BTreeMap::new() };
         let hold = |stored: &StoredHold| {
-            let state = stored.error.clone().map_or(HoldState::CatchingUp, HoldState::Parked);
-            let hold = Hold { number: SequenceNumber(stored.sequence_number), position: Position(stored.position), state };
+            let [number, last] = [stored.sequence_number, stored.last_sequence_number].map(SequenceNumber);
+            let state = stored.error.clone().map_or(HoldState::CatchingUp, |error| HoldState::Parked { error, last });
+            let hold = Hold { number, position: Position(stored.position), state, was_parked: stored.error.is_some(), passed: 0 };
             (PersistenceId::new(&stored.persistence_id).expect("it was the id of an event"), hold)
         };
         let (shards, holds) = (finished.iter().map(shard).collect(), holds.iter().map(hold).collect());
@@ -117,20 +129,26 @@ impl Buffer {
         shard: usize,
         events: impl IntoIterator<Item = (PersistenceId, Event)>,
         reached: Position,
-        now: Instant,
+        read_at: Instant,
     ) -> Vec<PersistenceId> {
         let mut new = Vec::new();
         for (id, event) in events {
-            let is_wanted = |hold: &Hold| hold.state == HoldState::CaughtUp && event.position >= hold.position;
-            if self.holds.get(&id).is_none_or(is_wanted) && self.push(&id, event, now) {
-                new.push(id);
+            match self.holds.get_mut(&id) {
+                Some(hold) if event.position < hold.position => {}
+                Some(hold) if hold.state != HoldState::CaughtUp => hold.passed += 1,
+                _ => new.extend(self.push(&id, event, read_at).then_some(id)),
             }
         }
         self.shards[shard].cursor = reached;
         new
     }
 
-    /// Whether a released id may have events that are not in the buffer yet.
+    /// A lower bound of the events that ids have yet to read from their journals.
+    pub(super) fn events_to_catch_up(&self) -> u64 {
+        self.holds.values().filter(|hold| hold.state == HoldState::CatchingUp).map(|hold| hold.passed).sum()
+    }
+
+    /// Whether a held id may have events that are not in the buffer yet.
     pub(super) fn is_catching_up(&self) -> bool {
         self.holds.values().any(|hold| hold.state == HoldState::CatchingUp)
     }
@@ -142,15 +160,24 @@ impl Buffer {
         Some((id, hold, self.cursor(self.shard_of(Slice::of(id)))))
     }
 
-    /// Adds the result of that read. `next` is where it continues, or `None` if it has reached the cursor.
-    pub(super) fn add_caught_up(&mut self, id: &PersistenceId, events: Vec<Event>, next: Option<SequenceNumber>, now: Instant) {
-        let hold = self.holds.get_mut(id).expect("only its own events end a catch-up");
+    /// Adds the result of that read. `next` is where it continues, or `None` if it has reached the cursor. Returns the
+    /// number of events that have turned out to be deleted.
+    pub(super) fn add_caught_up(
+        &mut self,
+        id: &PersistenceId,
+        events: Vec<Event>,
+        next: Option<SequenceNumber>,
+        read_at: Instant,
+    ) -> u64 {
+        let (hold, mut deleted) = (self.holds.get_mut(id).expect("only its own events end a catch-up"), 0);
+        hold.passed = hold.passed.saturating_sub(events.len() as u64);
         match next {
-            None => hold.state = HoldState::CaughtUp,
+            None => (hold.state, deleted) = (HoldState::CaughtUp, std::mem::take(&mut hold.passed)),
             Some(next) if events.is_empty() => hold.number = next,
             Some(_) => {}
         }
-        events.into_iter().for_each(|event| _ = self.push(id, event, now));
+        events.into_iter().for_each(|event| _ = self.push(id, event, read_at));
+        deleted
     }
 
     fn shard_of(&self, slice: Slice) -> usize {
@@ -158,9 +185,9 @@ impl Buffer {
     }
 
     /// Returns whether it is the id's only event.
-    fn push(&mut self, id: &PersistenceId, event: Event, now: Instant) -> bool {
+    fn push(&mut self, id: &PersistenceId, event: Event, read_at: Instant) -> bool {
         self.size.events += 1;
-        self.size.bytes += event.encoded.len() + EVENT_OVERHEAD_BYTES;
+        self.size.bytes += event.bytes();
         if let Some(journal) = self.journals.get_mut(id) {
             journal.events.push_back(event);
             return false;
@@ -168,7 +195,7 @@ impl Buffer {
         let slice = Slice::of(id);
         let shard = self.shard_of(slice);
         self.shards[shard].oldest.insert(event.position, event.timestamp);
-        self.journals.insert(id.clone(), Journal { slice: slice.number(), shard, events: [event].into(), read_at: now });
+        self.journals.insert(id.clone(), Journal { slice: slice.number(), shard, events: [event].into(), read_at });
         true
     }
 
@@ -186,7 +213,7 @@ impl Buffer {
         let oldest = &mut self.shards[journal.shard].oldest;
         oldest.remove(&journal.events[0].position);
         self.size.events -= count;
-        self.size.bytes -= journal.events.drain(..count).map(|event| event.encoded.len() + EVENT_OVERHEAD_BYTES).sum::<usize>();
+        self.size.bytes -= journal.events.drain(..count).map(|event| event.bytes()).sum::<usize>();
         let Some(next) = journal.events.front() else {
             self.journals.remove(id);
             return false;
@@ -197,11 +224,26 @@ impl Buffer {
 
     /// Holds an id at its oldest event, and drops its events from the buffer.
     pub(super) fn park(&mut self, id: &PersistenceId, error: String) {
-        let events = &self.journals[id].events;
-        let (hold, count) =
-            (Hold { number: events[0].number, position: events[0].position, state: HoldState::Parked(error) }, events.len());
-        self.holds.insert(id.clone(), hold);
+        let (count, last) = (self.journals[id].events.len(), self.journals[id].oldest_write_last());
+        self.hold(id, HoldState::Parked { error, last }, count).was_parked = true;
         self.remove(id, count);
+    }
+
+    /// Keeps only an id's oldest write. The rest is read from its journal once that is finished.
+    pub(super) fn trim(&mut self, id: &PersistenceId) {
+        let journal = self.journals.get_mut(id).expect("it has events");
+        let later = journal.events.split_off(journal.oldest_write_events());
+        self.size.events -= later.len();
+        self.size.bytes -= later.iter().map(Event::bytes).sum::<usize>();
+        self.hold(id, HoldState::CatchingUp, later.len());
+    }
+
+    /// Holds an id at its oldest event, and counts the events that leave the buffer.
+    fn hold(&mut self, id: &PersistenceId, state: HoldState, dropped: usize) -> &mut Hold {
+        let Event { number, position, .. } = self.journals[id].events[0];
+        let (was_parked, passed) = self.holds.get(id).map_or((false, 0), |old| (old.was_parked, old.passed));
+        let hold = Hold { number, position, state, was_parked, passed: passed + dropped as u64 };
+        self.holds.entry(id.clone()).insert_entry(hold).into_mut()
     }
 
     /// Lets a parked id catch up, after the event that it waits at if `skips` is set.
@@ -209,6 +251,7 @@ impl Buffer {
         let hold = self.holds.get_mut(id).expect("it is parked");
         hold.number.0 += u64::from(skips);
         hold.position.0 += u64::from(skips);
+        hold.passed = hold.passed.saturating_sub(skips.into());
         hold.state = HoldState::CatchingUp;
     }
 
@@ -238,6 +281,7 @@ impl Buffer {
             sequence_number: hold.number.0,
             position: hold.position.0,
             error: hold.error().map(str::to_owned),
+            last_sequence_number: if let HoldState::Parked { last, .. } = hold.state { last.0 } else { 0 },
         };
         (self.shards.iter().map(|shard| shard.finished.0).collect(), self.holds.iter().map(stored).collect())
     }
@@ -247,13 +291,21 @@ impl Hold {
     /// `None` unless it is parked.
     pub(super) fn error(&self) -> Option<&str> {
         match &self.state {
-            HoldState::Parked(error) => Some(error),
+            HoldState::Parked { error, .. } => Some(error),
             HoldState::CatchingUp | HoldState::CaughtUp => None,
         }
     }
 }
 
 impl Journal {
+    pub(super) fn oldest_write_events(&self) -> usize {
+        self.whole_writes(Size::default(), true).events
+    }
+
+    pub(super) fn oldest_write_last(&self) -> SequenceNumber {
+        self.events[self.oldest_write_events() - 1].number
+    }
+
     /// The size of the oldest atomic writes that fit in `room`. If none does, that of the first if it is `needed`.
     pub(super) fn whole_writes(&self, room: Size, is_needed: bool) -> Size {
         let (mut whole, mut size) = (Size::default(), Size::default());

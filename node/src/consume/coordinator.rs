@@ -102,7 +102,7 @@ async fn save(core: &Core, name: &PersistenceId, old: Bytes, new: Bytes) -> Resu
 }
 
 fn changed() -> Failure {
-    Failure::new(Reason::Unavailable, "the group was moved, deleted or taken over")
+    Failure::new(Reason::Unavailable, "the group was changed, moved, deleted or taken over")
 }
 
 /// A replica that receives no commits would look idle, and the group would seem to have no lag.
@@ -353,7 +353,7 @@ impl<'a> Coordinator<'a> {
             coordinator: self.core.own.node_id.0,
             epoch: dispatcher.epoch(),
             members: dispatcher.describe_members(),
-            lag_events: buffer.size().events as u64 + unread,
+            lag_events: buffer.size().events as u64 + buffer.events_to_catch_up() + unread,
             lag_is_partial,
             lag_millis: u64::try_from(age_micros / 1_000).unwrap_or(0),
             positions,

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::assignment::{Assignment, MemberId};
 use super::buffer::{Buffer, Event, Size};
-use failures::{Health, History, Retry};
+use failures::{Health, History, MemberHealth, Retry};
 
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
 
@@ -65,8 +65,7 @@ struct Member {
     oldest_since: Instant,
     /// Retries and new events take turns, so that neither starves.
     retries_next: bool,
-    /// First attempts that have failed since its last success.
-    new_failures: u32,
+    health: MemberHealth,
     acknowledged: u64,
 }
 
@@ -110,6 +109,7 @@ impl Dispatcher {
             slices: self.assignment.slices_of(*id) as u32,
             unanswered_batches: member.sent.len() as u32,
             acknowledged_events: member.acknowledged,
+            failed_batches: member.health.failed_batches,
         };
         self.members.iter().map(describe).collect()
     }
@@ -125,7 +125,7 @@ impl Dispatcher {
             sent,
             oldest_since,
             retries_next: true,
-            new_failures: 0,
+            health: MemberHealth::default(),
             acknowledged: 0,
         };
         self.members.insert(self.last_member, member);
@@ -137,7 +137,7 @@ impl Dispatcher {
     pub(super) fn leave(&mut self, id: MemberId, error: Option<&str>, now: Instant) {
         let Some(oldest) = self.members.get(&id).map(|member| member.sent.front().map(|sent| sent.id)) else { return };
         if let Some((batch, error)) = oldest.zip(error) {
-            self.fail(id, batch, error, now);
+            self.handle_failure(id, batch, error, true, now);
         }
         let Member { mut ready, sent, .. } = self.members.remove(&id).expect("it is a member");
         for Sent { parts, history, .. } in sent {
@@ -152,7 +152,11 @@ impl Dispatcher {
     /// An id in an unanswered batch reaches its new owner only after the answer.
     fn rebalance(&mut self, mut ready: VecDeque<PersistenceId>) {
         self.epoch += 1;
-        self.assignment.rebalance(&Vec::from_iter(self.members.keys().copied()));
+        if self.members.values().all(|member| member.health.suspended_until.is_some()) {
+            self.members.values_mut().for_each(|member| member.health.suspended_until = None);
+        }
+        let active = self.members.iter().filter(|(_, member)| member.health.suspended_until.is_none());
+        self.assignment.rebalance(&Vec::from_iter(active.map(|(id, _)| *id)));
         ready.append(&mut self.unassigned);
         self.members.values_mut().for_each(|member| ready.append(&mut member.ready));
         ready.make_contiguous().sort_by_cached_key(|id| self.buffer.journal(id).events[0].position);
@@ -177,22 +181,32 @@ impl Dispatcher {
         shard: usize,
         events: impl IntoIterator<Item = (PersistenceId, Event)>,
         reached: Position,
-        now: Instant,
+        read_at: Instant,
     ) {
-        self.buffer.add_page(shard, events, reached, now).into_iter().for_each(|id| self.make_ready(id));
+        self.buffer.add_page(shard, events, reached, read_at).into_iter().for_each(|id| self.make_ready(id));
     }
 
     /// See [`Buffer::add_caught_up`].
-    pub(super) fn add_caught_up(&mut self, id: PersistenceId, events: Vec<Event>, next: Option<SequenceNumber>, now: Instant) {
+    pub(super) fn add_caught_up(
+        &mut self,
+        id: PersistenceId,
+        events: Vec<Event>,
+        next: Option<SequenceNumber>,
+        read_at: Instant,
+    ) -> u64 {
         let has_events = !events.is_empty();
-        self.buffer.add_caught_up(&id, events, next, now);
+        let deleted = self.buffer.add_caught_up(&id, events, next, read_at);
         if has_events {
             self.make_ready(id);
         }
+        deleted
     }
 
     /// A member's next batch, if it has room for one and the group is not pausing.
     pub(super) fn next_batch(&mut self, id: MemberId, now: Instant) -> Option<Batch> {
+        if self.members.get_mut(&id)?.health.suspended_until.take_if(|until| *until <= now).is_some() {
+            self.rebalance(VecDeque::new());
+        }
         let member = self.members.get(&id).filter(|member| member.sent.len() < member.window && !self.health.pauses(now))?;
         let room = Size { events: member.batch_events_max, bytes: BATCH_BYTES_MAX };
         let retry = if member.retries_next || member.ready.is_empty() { self.take_retry(id, room, now) } else { None };
@@ -228,7 +242,7 @@ impl Dispatcher {
         let Some(Sent { parts, history, suspects, .. }) = self.take_sent(member, batch, now) else { return false };
         self.health.succeeded(batch);
         if let Some(member) = self.members.get_mut(&member) {
-            member.new_failures = 0;
+            member.health.succeeded(batch);
             member.acknowledged += parts.iter().map(|part| part.events as u64).sum::<u64>();
         }
         for Part { id, events } in parts {

@@ -28,7 +28,8 @@ pub(crate) async fn create(core: &Core, request: v1::CreateGroupRequest, deadlin
     let start = request.start.and_then(|start| start.kind).unwrap_or(group_start::Kind::Beginning(true));
     loop {
         if let Some(stored) = record::current(core, &name, deadline).await? {
-            let other = || Failure::new(Reason::Conflict, format!("group {name} exists with other settings; delete it first"));
+            let remedy = "`cairn consumer set` changes its limits, and another filter needs another group";
+            let other = || Failure::new(Reason::Conflict, format!("group {name} exists with other settings; {remedy}"));
             return if record::decode(&name, stored)?.settings == settings { Ok(false) } else { Err(other()) };
         }
         let group = StoredGroup { settings: settings.clone(), ..starting_at(core, start, deadline).await? };
@@ -36,6 +37,25 @@ pub(crate) async fn create(core: &Core, request: v1::CreateGroupRequest, deadlin
             return Ok(true);
         }
     }
+}
+
+pub(crate) async fn set_limits(core: &Core, request: &v1::UpdateGroupRequest, deadline: Instant) -> Result<(), Failure> {
+    fn or_old<N: Default + PartialEq>(given: N, old: N) -> N {
+        if given == N::default() { old } else { given }
+    }
+    let name = record::name(&request.group)?;
+    update(core, &name, deadline, |stored| {
+        let mut group = record::decode(&name, stored)?;
+        let old = group.settings.take().unwrap_or_default();
+        group.settings = Some(record::settings(v1::GroupSettings {
+            ack_timeout_millis: or_old(request.ack_timeout_millis, old.ack_timeout_millis),
+            attempts_max: or_old(request.attempts_max, old.attempts_max),
+            parked_max: or_old(request.parked_max, old.parked_max),
+            ..old
+        })?);
+        Ok(Some(record::encode(&group)))
+    })
+    .await
 }
 
 pub(crate) async fn seek(core: &Core, request: v1::SeekGroupRequest, deadline: Instant) -> Result<(), Failure> {

@@ -111,7 +111,8 @@ mod tests {
     use crate::network::proto::StoredHold;
 
     fn hold(position: u64) -> StoredHold {
-        StoredHold { persistence_id: "a".to_owned(), sequence_number: 7, position, error: Some("no".to_owned()) }
+        let (persistence_id, error) = ("a".to_owned(), Some("no".to_owned()));
+        StoredHold { persistence_id, sequence_number: 7, position, error, last_sequence_number: 8 }
     }
 
     fn group() -> StoredGroup {
@@ -131,7 +132,7 @@ mod tests {
     #[test]
     fn version_1_is_stable() {
         let stored = b"\x01\x0a\x0e\x0a\x01t\x12\x01p\x18\xb0\xea\x01\x20\x05\x28\x64\x12\x02id\x18\x02\x20\x03\x2a\x01\x14\
-                       \x32\x01\x1e\x38\x04\x42\x0b\x0a\x01a\x10\x07\x18\x09\x22\x02no";
+                       \x32\x01\x1e\x38\x04\x42\x0d\x0a\x01a\x10\x07\x18\x09\x22\x02no\x28\x08";
         assert_eq!(encode(&group()), stored[..]);
         let name = name("billing").expect("is valid");
         assert_eq!(decode(&name, Bytes::from_static(stored)), Ok(group()));

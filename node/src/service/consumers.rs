@@ -45,6 +45,11 @@ impl Consumers for ConsumersService {
         respond(&self.core, "Consumers/Create", created.map(|created| v1::CreateGroupResponse { created }))
     }
 
+    async fn update(&self, request: Request<v1::UpdateGroupRequest>) -> Result<Response<v1::GroupChanged>, Status> {
+        let outcome = groups::set_limits(&self.core, request.get_ref(), deadline(&self.core, request.metadata())).await;
+        respond(&self.core, "Consumers/Update", outcome.map(|()| v1::GroupChanged {}))
+    }
+
     async fn seek(&self, request: Request<v1::SeekGroupRequest>) -> Result<Response<v1::GroupChanged>, Status> {
         let deadline = deadline(&self.core, request.metadata());
         let outcome = groups::seek(&self.core, request.into_inner(), deadline).await;

@@ -67,6 +67,15 @@ impl Member {
         tokio::time::timeout(WAIT_MAX, batch).await.expect("a batch arrives")
     }
 
+    /// Ignores the batches that were sent before.
+    async fn until_failure(&mut self) -> Reason {
+        loop {
+            if let failed @ Err(_) = self.next().await {
+                return reason(failed);
+            }
+        }
+    }
+
     fn send(&self, kind: Kind) {
         // The node may have ended the stream.
         let _ = self.answers.send(v1::ConsumeRequest { kind: Some(kind) });
@@ -254,7 +263,8 @@ async fn parked_id_survives_a_restart_and_continues_after_a_skip_or_a_retry() {
     assert_eq!(consumers(&cluster, 1).retry(retry("good")).await.expect("responds").into_inner().released, 0);
     cluster.kill(1);
     cluster.start_all().await;
-    assert_eq!(until_finished(&cluster).await.parked[0].error, "poison");
+    let parked = until_finished(&cluster).await.parked.remove(0);
+    assert_eq!((parked.error.as_str(), parked.last_sequence_number), ("poison", 4));
     assert_eq!(consumers(&cluster, 1).retry(retry("")).await.expect("responds").into_inner().released, 1);
     let mut member = Member::join(&cluster, 1, 0).await;
     assert_eq!(member.take(1).await, seen([("bad", &[4])]));
@@ -281,6 +291,36 @@ async fn deleted_events_are_counted_and_never_delivered() {
         let mut member = Member::join(&cluster, 1, 0).await;
         assert_eq!(member.take(2).await, seen([("hidden", &[2]), ("unread", &[3])]), "tag {tag:?}");
         assert_eq!(until_finished(&cluster).await.deleted_events, 4, "tag {tag:?}");
+    }
+}
+
+#[tokio::test]
+async fn lag_of_a_retried_id_is_partial_and_its_deleted_events_are_counted() {
+    for tag in ["", "red"] {
+        let cluster = Cluster::bootstrap_stable(1, 1).await;
+        create(&cluster, GroupSettings { tag: tag.to_owned(), attempts_max: 1, ..GroupSettings::default() }).await;
+        write(&cluster, "bad", [tagged(1), tagged(2)]).await;
+        write(&cluster, "good", [tagged(1)]).await;
+        let mut member = Member::join(&cluster, 1, 0).await;
+        let group = tokio::select! {
+            seen = member.take_except(usize::MAX, ("bad", 2)) => unreachable!("{seen:?}"),
+            group = until(&cluster, "it is parked", |group| !group.parked.is_empty()) => group,
+        };
+        assert_eq!((group.parked[0].sequence_number, group.parked[0].last_sequence_number), (1, 2));
+        member.leave().await;
+        write(&cluster, "bad", [tagged(3), tagged(4)]).await;
+        // Without members, the group reads nothing while this event is in its buffer.
+        until(&cluster, "the later events are passed", |group| group.positions == [5]).await;
+        write(&cluster, "good", [tagged(2)]).await;
+        until(&cluster, "the event is buffered", |group| group.lag_millis > 0).await;
+        delete(&cluster, "bad", 3, true).await;
+
+        let retry = v1::RetryParkedRequest { group: GROUP.to_owned(), persistence_id: String::new() };
+        consumers(&cluster, 1).retry(retry).await.expect("responds");
+        assert!(until(&cluster, "it is released", |group| group.parked.is_empty()).await.lag_is_partial);
+        let mut member = Member::join(&cluster, 1, 0).await;
+        assert_eq!(member.take(2).await, seen([("bad", &[4]), ("good", &[2])]), "tag {tag:?}");
+        assert_eq!(until_finished(&cluster).await.deleted_events, 3, "tag {tag:?}");
     }
 }
 
@@ -314,10 +354,18 @@ async fn groups_are_created_once_moved_and_deleted_from_any_node() {
     write(&cluster, "a", [event(3, b"x")]).await;
     let mut member = Member::join(&cluster, node, 0).await;
     assert_eq!(member.take(1).await, seen([("a", &[3])]));
+    let update = |attempts_max| v1::UpdateGroupRequest { group: GROUP.to_owned(), attempts_max, ..Default::default() };
+    assert_eq!(reason(client.update(update(1_001)).await), Reason::Invalid);
+    client.update(update(9)).await.expect("changes it");
+    assert_eq!(reason(member.next().await), Reason::Unavailable);
+    member = Member::join(&cluster, node, 0).await;
+    let group = until(&cluster, "it has a member", |group| group.members.len() == 1).await;
+    assert_eq!(group.settings.map(|settings| (settings.attempts_max, settings.parked_max)), Some((9, 100)));
+    assert!(group.positions.iter().sum::<i64>() >= 2, "it has kept its progress");
     for (to, expected) in [(group_start::Kind::Beginning(true), &[1, 2, 3][..]), (group_start::Kind::TimeMicros(second), &[2, 3])]
     {
         client.seek(v1::SeekGroupRequest { group: GROUP.to_owned(), to: start(to) }).await.expect("moves");
-        assert_eq!(reason(member.next().await), Reason::Unavailable);
+        assert_eq!(member.until_failure().await, Reason::Unavailable);
         member = Member::join(&cluster, node, 0).await;
         assert_eq!(member.take(expected.len()).await, seen([("a", expected)]));
     }

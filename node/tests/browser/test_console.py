@@ -4,6 +4,7 @@ import base64
 import json
 import os
 import re
+import subprocess
 import unittest
 from urllib.parse import urlsplit
 
@@ -213,7 +214,9 @@ class Journals(Console):
         self.append(long, long, "--manifest", long, "--tag", long[:200])
         self.page.set_viewport_size({"width": 390, "height": 800})
         self.open_journal(long)
-        for path in ["", "journals", f"journal?id={long}", f"event?id={long}&number=1&hex=true", f"tags?tag={long[:200]}"]:
+        self.cluster.cairn("consumer", "create", long[:128], "--prefix", long)
+        paths = ["", "journals", f"journal?id={long}", f"event?id={long}&number=1&hex=true", f"tags?tag={long[:200]}"]
+        for path in [*paths, "consumers", f"consumers?group={long[:128]}"]:
             self.assertEqual(self.open(path), 200)
             for summary in self.page.locator("summary").all():
                 summary.click()
@@ -223,6 +226,48 @@ class Journals(Console):
         self.assertEqual(self.open("no/such/page"), 404)
         self.page.get_by_role("link", name="All journals").click()
         expect(self.page.locator("h1")).to_have_text("Journals")
+
+
+class Consumers(Console):
+    def test_lag_is_charted_and_a_parked_id_leads_to_its_event(self) -> None:
+        cluster = self.cluster = self.enterContext(Cluster(NODES))
+        cluster.start(shards=2)
+        self.assertEqual(self.open("consumers"), 401)
+        self.open(f"consumers?key={cluster.console_key(NODES[0])}")
+        expect(self.page.get_by_text("No consumer group")).to_be_visible()
+
+        cluster.cairn("consumer", "create", "billing", "--tag", MARKUP, "--attempts", "1")
+        self.append(MARKUP, "poison", "--tag", MARKUP)
+        self.append("order|1", "placed", "paid", "--tag", MARKUP)
+        row = self.page.locator("[data-group='billing']")
+        expect(row.locator(".pill")).to_have_text("No members")
+        expect(row.locator(".lag-events")).to_have_text("3")
+        expect(self.page.locator("#lag-events .reading b")).to_have_text(["3"])
+        expect(self.page.locator("#lag-time .reading b")).to_have_text([re.compile("^[1-9].* s$")])
+        expect(self.page.locator(".plot canvas")).to_have_count(2)
+
+        row.get_by_role("link").click()
+        command = [os.environ["CAIRN"], "consumer", "run", "billing", "--", "sh", "-c", "! grep -q poison"]
+        member = self.enterContext(subprocess.Popen(command, env=cluster.variables, stderr=subprocess.DEVNULL))
+        self.addCleanup(member.kill)
+        # An id is parked only while others succeed.
+        for _ in range(TIMEOUT):
+            self.append("order|2", "placed", "--tag", MARKUP)
+            self.page.wait_for_timeout(1000)
+            if row.locator(".parked").all_inner_texts() == ["1"]:
+                break
+        expect(row.locator(".parked")).to_have_text("1")
+        expect(self.page.locator("#lag-events .reading b")).to_have_text(["0"])
+        expect(self.page.locator("#members td").nth(1)).to_have_text("1,024")
+        expect(self.page.locator("#blocked td").first).to_have_text(MARKUP)
+        expect(self.page.locator("main").locator("img, script")).to_have_count(0)
+        self.page.locator("#blocked").get_by_role("link").click()
+        expect(self.page.locator("pre")).to_have_text("poison")
+
+        self.page.go_back()
+        cluster.cairn("consumer", "rm", "billing")
+        expect(self.page.locator("#alarms")).to_contain_text("billing")
+        expect(row).to_have_count(0)
 
 
 class Failures(Console):

@@ -123,7 +123,7 @@ as_generated! {
     ReadRequest, ReadResponse, SaveSnapshotRequest, SubscribeRequest, SubscribeResponse, OffsetAtRequest, OffsetAtResponse,
     BaseRequest, BaseResponse, EntriesRequest, EntriesResponse, MarkRequest, MarkResponse, ShardPoint,
     ConsumeRequest, ConsumeResponse, CreateGroupRequest, CreateGroupResponse, DeleteGroupRequest, GroupChanged, ListGroupsRequest,
-    ListGroupsResponse, RetryParkedRequest, RetryParkedResponse, SeekGroupRequest, SkipEventRequest,
+    ListGroupsResponse, RetryParkedRequest, RetryParkedResponse, SeekGroupRequest, SkipEventRequest, UpdateGroupRequest,
 }
 
 /// A protobuf codec that enforces [`MESSAGE_ELEMENTS_BYTES_MAX`] before decoding.

@@ -101,7 +101,7 @@ export async function poll(intervalMs, address, onPage) {
     } catch (error) {
       console.debug("cannot refresh the page", error);
       // The last known states may no longer be true.
-      for (const state of document.querySelectorAll("#health .pill, .node .pill")) {
+      for (const state of document.querySelectorAll("#health .pill, .node .pill, #groups .pill")) {
         state.replaceWith(element("span", "pill unknown", "Unknown"));
       }
     }

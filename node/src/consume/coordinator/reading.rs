@@ -15,9 +15,9 @@ use crate::consume::backlog::Backlog;
 use crate::consume::buffer::{Buffer, Event};
 use crate::consume::dispatcher::Dispatcher;
 use crate::consume::reader::{Page, Reader};
+use crate::error::rpc_error;
 use crate::network::proto::StoredGroup;
 use crate::read::follow::EMPTY_POLL_PAUSE;
-use crate::read::subscribe::moved;
 
 /// The memory of a group's buffer, give or take a page. A group without members reads only far enough to know its oldest event.
 const BUFFER_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -108,7 +108,7 @@ impl<'a> Reading<'a> {
         let now = Instant::now();
         match found? {
             Found::Page(shard, page) => self.add_page(dispatcher, shard, page, started),
-            Found::CaughtUp(id, events, next) => dispatcher.add_caught_up(id, events, next, started),
+            Found::CaughtUp(id, events, next) => self.deleted += dispatcher.add_caught_up(id, events, next, started),
             Found::Count { shard, events, to } => {
                 self.shards[shard].backlog.count(to, events);
                 self.count_at = now + ((now - started) * COUNT_PAUSE_FACTOR).max(EMPTY_POLL_PAUSE);
@@ -140,7 +140,8 @@ impl<'a> Reading<'a> {
                 if at > Instant::now() {
                     tokio::time::sleep_until(at).await;
                 }
-                moved(&shards[shard], after).await.map(|()| (shard, after))
+                let mut newest = shards[shard].store().newest_position();
+                newest.wait_for(|newest| *newest > after).await.map(|_| (shard, after)).map_err(|_| rpc_error::stopping())
             }
             .boxed()
         };

@@ -1,8 +1,10 @@
 //! What follows a failed batch: backoff, bisection and parking.
 //!
 //! A failure blames its events only with evidence that the destination works: a batch that was sent after their first failure has
-//! succeeded, and no new batch has failed since the last success.
+//! succeeded on the same member, and no new batch has failed since the last success. A member that keeps failing without such
+//! evidence gives its slices to the others for a while.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use cairn_api::v1::{BlockedJournal, Failure, GroupState, Reason};
@@ -11,16 +13,20 @@ use tokio::time::Instant;
 
 use super::{BatchId, Dispatcher, Part, Sent, fit};
 use crate::consume::assignment::MemberId;
-use crate::consume::buffer::Size;
+use crate::consume::buffer::{Event, HoldState, Size};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 const ERROR_BYTES_MAX: usize = 200;
-/// A member whose new batches fail this often in a row is broken itself, or its destination is.
+/// A member with this many unexplained failures in a row is broken itself, or its destination is.
 const MEMBER_FAILURES_MAX: u32 = 3;
-/// The size limit of the holds in a group's record. A skip may exceed it, because that is how a stopped group resumes.
+/// The size limit of the holds in a group's record. The holds of failing and skipped ids may exceed it, because that is how a
+/// group gets going again.
 const PARKED_BYTES_MAX: usize = 24 * 1024;
+const TRIMMED_BYTES_MAX: usize = 26 * 1024;
 const HOLD_BYTES_MAX: usize = 28 * 1024;
+/// The memory that a failing id may take. If it filled the buffer, nothing could succeed, and so it would never be parked.
+const FAILING_BYTES_MAX: usize = 512 * 1024;
 const FAILING_LISTED_MAX: usize = 100;
 
 /// The failures of some events so far.
@@ -72,6 +78,27 @@ impl Health {
     }
 }
 
+/// What a member's answers say about that member.
+#[derive(Default)]
+pub(super) struct MemberHealth {
+    newest_success: BatchId,
+    /// The failures since its last success, apart from those of events that had already failed before that batch was sent.
+    unexplained: u32,
+    /// It owns no slices until then.
+    pub suspended_until: Option<Instant>,
+    pub failed_batches: u64,
+}
+
+impl MemberHealth {
+    pub(super) fn succeeded(&mut self, batch: BatchId) {
+        (self.newest_success, self.unexplained) = (self.newest_success.max(batch), 0);
+    }
+
+    fn is_suspect(&self) -> bool {
+        self.unexplained >= MEMBER_FAILURES_MAX
+    }
+}
+
 fn backoff(failures: u32) -> Duration {
     BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(failures)).min(BACKOFF_MAX)
 }
@@ -79,6 +106,11 @@ fn backoff(failures: u32) -> Duration {
 impl Dispatcher {
     /// Schedules a batch's events for a retry, or parks their id. Returns false if the member has no such batch.
     pub(in crate::consume) fn fail(&mut self, member: MemberId, batch: BatchId, error: &str, now: Instant) -> bool {
+        self.handle_failure(member, batch, error, false, now)
+    }
+
+    /// A member that `leaves` needs no success of its own: an event that crashes it may be the first that it gets after each join.
+    pub(super) fn handle_failure(&mut self, member: MemberId, batch: BatchId, error: &str, leaves: bool, now: Instant) -> bool {
         let Some(Sent { mut parts, history, .. }) = self.take_sent(member, batch, now) else { return false };
         let (is_new, health) = (history.is_none(), &mut self.health);
         let mut history = history.unwrap_or(History { failed_after: self.last_batch, ..History::default() });
@@ -87,9 +119,12 @@ impl Dispatcher {
         health.is_down |= health.newest_success <= history.failed_after;
         health.streak = health.streak.saturating_add(u32::from(is_new || parts.len() > 1));
         health.paused_until = health.streak.checked_sub(2).map(|beyond| now + backoff(beyond));
-        let member = self.members.get_mut(&member).expect("it had a batch");
-        member.new_failures += u32::from(is_new);
-        let is_blamed = !health.is_down && member.new_failures < MEMBER_FAILURES_MAX;
+        let own = &mut self.members.get_mut(&member).expect("it had a batch").health;
+        let has_succeeded = own.newest_success > history.failed_after;
+        own.failed_batches += 1;
+        own.unexplained = own.unexplained.saturating_add(u32::from(!has_succeeded));
+        let is_blamed = !health.is_down && !own.is_suspect() && (has_succeeded || leaves);
+        self.suspend_if_suspect(member, now);
 
         if parts.len() > 1 {
             let second = parts.split_off(parts.len() / 2);
@@ -97,10 +132,14 @@ impl Dispatcher {
             return true;
         }
         let Part { id, events } = &parts[0];
-        if self.buffer.journal(id).whole_writes(Size::default(), true).events == *events {
+        if self.buffer.journal(id).oldest_write_events() == *events {
             history.failures += 1;
             // An id that was parked needs no new evidence.
-            history.attempts += u32::from(is_blamed || self.buffer.holds().contains_key(id));
+            history.attempts += u32::from(is_blamed || self.buffer.holds().get(id).is_some_and(|hold| hold.was_parked));
+            let later_bytes: usize = self.buffer.journal(id).events.range(*events..).map(Event::bytes).sum();
+            if later_bytes > FAILING_BYTES_MAX && self.buffer.hold_bytes_with(id, "") <= TRIMMED_BYTES_MAX {
+                self.buffer.trim(id);
+            }
         }
         if history.attempts >= self.settings.attempts_max {
             let has_room = self.parked().count() < self.settings.parked_max as usize
@@ -114,6 +153,17 @@ impl Dispatcher {
         let due = now + backoff(history.failures.saturating_sub(1));
         self.retries.push_back(Retry { parts, history, due });
         true
+    }
+
+    /// In an outage all members are suspect, and the slices stay where they are.
+    fn suspend_if_suspect(&mut self, id: MemberId, now: Instant) {
+        let has_substitute =
+            self.members.values().any(|other| !other.health.is_suspect() && other.health.suspended_until.is_none());
+        let own = &mut self.members.get_mut(&id).expect("it is a member").health;
+        if own.is_suspect() && own.suspended_until.is_none() && has_substitute {
+            own.suspended_until = Some(now + backoff(own.unexplained.saturating_add(1)));
+            self.rebalance(VecDeque::new());
+        }
     }
 
     /// The member's part of the first retry that is due. Of a single id it takes half, to find the atomic write that fails.
@@ -157,13 +207,19 @@ impl Dispatcher {
     }
 
     pub(in crate::consume) fn parked(&self) -> impl Iterator<Item = BlockedJournal> {
-        self.buffer.holds().iter().filter_map(|(id, hold)| Some(blocked(id, hold.number, hold.error()?)))
+        self.buffer.holds().iter().filter_map(|(id, hold)| match &hold.state {
+            HoldState::Parked { error, last } => Some(blocked(id, hold.number, *last, error)),
+            HoldState::CatchingUp | HoldState::CaughtUp => None,
+        })
     }
 
     /// The ids whose oldest atomic write has failed alone.
     pub(in crate::consume) fn failing(&self) -> impl Iterator<Item = BlockedJournal> {
         let alone = self.failed().filter(|(_, history)| history.failures > 0).take(FAILING_LISTED_MAX);
-        alone.map(|(parts, history)| blocked(&parts[0].id, self.buffer.journal(&parts[0].id).events[0].number, &history.error))
+        alone.map(|(parts, history)| {
+            let journal = self.buffer.journal(&parts[0].id);
+            blocked(&parts[0].id, journal.events[0].number, journal.oldest_write_last(), &history.error)
+        })
     }
 
     /// Every retry, whether it waits or is unanswered.
@@ -179,7 +235,7 @@ impl Dispatcher {
             self.buffer.holds().iter().filter(|(id, hold)| hold.error().is_some() && only.is_none_or(|only| only == *id));
         let parked = Vec::from_iter(parked.map(|(id, _)| id.clone()));
         parked.iter().for_each(|id| self.buffer.release(id, false));
-        self.health.is_stopped = false;
+        self.health.is_stopped &= only.is_some() && parked.is_empty();
         parked.len()
     }
 
@@ -208,6 +264,7 @@ impl Dispatcher {
     }
 }
 
-fn blocked(id: &PersistenceId, number: SequenceNumber, error: &str) -> BlockedJournal {
-    BlockedJournal { persistence_id: id.to_string(), sequence_number: number.to_wire(), error: error.to_owned() }
+fn blocked(id: &PersistenceId, first: SequenceNumber, last: SequenceNumber, error: &str) -> BlockedJournal {
+    let (sequence_number, last_sequence_number) = (first.to_wire(), last.to_wire());
+    BlockedJournal { persistence_id: id.to_string(), sequence_number, last_sequence_number, error: error.to_owned() }
 }

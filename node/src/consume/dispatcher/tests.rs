@@ -12,6 +12,8 @@ use super::*;
 use crate::consume::record;
 
 const SHARDS: usize = 2;
+/// The encoding of an event of an id that starts with `large`.
+static LARGE: [u8; 100_000] = [0; 100_000];
 
 struct World {
     settings: GroupSettings,
@@ -24,6 +26,11 @@ struct World {
     members: Vec<MemberId>,
     unanswered: Vec<(MemberId, Batch)>,
     batches: usize,
+    /// These members fail every batch.
+    broken: Vec<MemberId>,
+    buffer_bytes_max: usize,
+    /// The events of catch-ups that were found deleted.
+    deleted: u64,
 }
 
 fn id(name: impl std::fmt::Display) -> PersistenceId {
@@ -49,6 +56,9 @@ impl World {
             members: vec![],
             unanswered: vec![],
             batches: 0,
+            broken: vec![],
+            buffer_bytes_max: usize::MAX,
+            deleted: 0,
         };
         (0..members).for_each(|_| world.join(50));
         world
@@ -80,12 +90,16 @@ impl World {
         for _ in 0..events {
             *highest += 1;
             let (number, position) = (SequenceNumber(*highest), Position(log.len() as u64 + 1));
-            log.push((name.clone(), Event { number, write_first, position, timestamp: Timestamp(0), encoded: Bytes::new() }));
+            let encoded = Bytes::from_static(if name.as_str().starts_with("large") { &LARGE } else { &[] });
+            log.push((name.clone(), Event { number, write_first, position, timestamp: Timestamp(0), encoded }));
         }
     }
 
     /// Reads about `events` more from each shard, and from one id that catches up.
     fn read(&mut self, events: usize) {
+        if self.dispatcher.buffer.size().bytes >= self.buffer_bytes_max {
+            return;
+        }
         let whole = |all: &[(PersistenceId, Event)]| {
             (events..all.len()).find(|index| all[*index].1.number == all[*index].1.write_first).unwrap_or(all.len())
         };
@@ -95,7 +109,7 @@ impl World {
             let found = Vec::from_iter(self.logs[shard_of(name)].iter().filter(is_wanted).cloned());
             let (name, (page, rest)) = (name.clone(), found.split_at(whole(&found)));
             let page = page.iter().map(|(_, event)| event.clone()).collect();
-            self.dispatcher.add_caught_up(name, page, rest.first().map(|(_, event)| event.number), self.now);
+            self.deleted += self.dispatcher.add_caught_up(name, page, rest.first().map(|(_, event)| event.number), self.now);
         }
         for (shard, log) in self.logs.iter().enumerate() {
             let cursor = self.dispatcher.buffer.cursor(shard).0 as usize;
@@ -149,8 +163,8 @@ impl World {
         for _ in 0..seconds * 20 {
             self.read(100);
             self.dispatch();
-            while let Some((_, batch)) = self.unanswered.first() {
-                self.answer(0, succeeds(batch));
+            while let Some((member, batch)) = self.unanswered.first() {
+                self.answer(0, !self.broken.contains(member) && succeeds(batch));
             }
             self.now += Duration::from_millis(50);
         }
@@ -227,6 +241,49 @@ fn outage_backs_off_and_parks_nothing() {
 }
 
 #[test]
+fn id_that_fills_the_buffer_is_parked_for_a_poison_event_but_not_in_an_outage() {
+    for is_outage in [false, true] {
+        let (mut world, large) = (World::new(1, 0), id("large"));
+        world.buffer_bytes_max = 1 << 20;
+        (0..500).for_each(|_| world.write(&large, 1));
+        let behind = (0..).map(id).find(|other| shard_of(other) == shard_of(&large)).expect("exists");
+        world.write(&behind, 1);
+        world.run(120, |batch| !is_outage && !has(batch, &large, 1));
+        let buffer = &world.dispatcher.buffer;
+        let lag = buffer.size().events as u64 + buffer.events_to_catch_up();
+        assert_eq!((world.parked().len(), world.unfinished().len(), lag), if is_outage { (0, 2, 501) } else { (1, 1, 0) });
+        world.check_progress();
+        world.dispatcher.retry(None);
+        world.run(30, |_| true);
+        assert_eq!((world.unfinished().len(), world.deleted, world.dispatcher.buffer.progress().1), (0, 0, vec![]));
+    }
+}
+
+#[test]
+fn broken_members_park_nothing_and_their_events_go_to_the_others() {
+    for (members, has_backlog) in [(2, true), (2, false), (3, true), (3, false)] {
+        let mut world = if has_backlog { World::with_backlog(members, 0) } else { World::new(members, 0) };
+        world.broken = world.members[1..].to_vec();
+        for number in 0..60 {
+            world.write(&id(number), 1);
+            world.run(1, |_| true);
+        }
+        world.run(30, |_| true);
+        assert_eq!((world.parked(), world.unfinished()), (vec![], [].into()), "{members} members, backlog: {has_backlog}");
+
+        world.write(&id("bad"), 1);
+        for number in 0..60 {
+            world.write(&id(number), 1);
+            world.run(1, |batch| !has(batch, &id("bad"), 1));
+        }
+        assert_eq!(world.parked(), [("bad".to_owned(), 1)], "{members} members, backlog: {has_backlog}");
+        world.broken.clear();
+        world.run(11, |_| true);
+        assert!(world.dispatcher.describe_members().iter().all(|member| member.slices > 300));
+    }
+}
+
+#[test]
 fn only_event_of_a_quiet_group_is_parked_once_another_succeeds_and_can_be_skipped_before() {
     for is_skipped in [false, true] {
         let (mut world, succeeds) = (World::new(1, 0), |batch: &Batch| !has(batch, &id("bad"), 1));
@@ -251,6 +308,7 @@ fn group_stops_at_its_limit_of_parked_ids_until_an_operator_acts() {
     world.run(60, succeeds);
     assert_eq!((world.parked().len(), world.dispatcher.state()), (2, GroupState::Stopped));
     world.write(&id("later"), 1);
+    assert_eq!((world.dispatcher.retry(Some(&id("typo"))), world.dispatcher.state()), (0, GroupState::Stopped));
     world.run(60, succeeds);
     assert!(world.unfinished().contains("later"));
     let (name, _) = world.parked().remove(0);
@@ -292,10 +350,11 @@ fn every_event_is_delivered_in_order_whatever_members_and_coordinators_do() {
     let mut parked = 0;
     for seed in 0..60 {
         let (mut random, mut world) = (StdRng::seed_from_u64(seed), World::new(2, 3));
-        let is_poison = |batch: &Batch| (0..4).any(|name| has(batch, &id(name * 211), 3 + seed % 5));
+        let name = |number: u64| if number.is_multiple_of(3) { id(format!("large{number}")) } else { id(number * 211) };
+        let is_poison = |batch: &Batch| (0..4).any(|number| has(batch, &name(number), 3 + seed % 5));
         for _ in 0..1_500 {
             match random.random_range(0..100) {
-                0..15 => world.write(&id(random.random_range(0..12) * 211), random.random_range(1..4)),
+                0..15 => world.write(&name(random.random_range(0..12)), random.random_range(1..4)),
                 15..35 => world.read(random.random_range(1..8)),
                 35..80 if !world.unanswered.is_empty() => {
                     let index = random.random_range(0..world.unanswered.len());
@@ -317,6 +376,7 @@ fn every_event_is_delivered_in_order_whatever_members_and_coordinators_do() {
         world.dispatcher.retry(None);
         world.run(60, |_| true);
         assert!(world.unfinished().is_empty(), "seed {seed}: {:?}", world.unfinished());
+        assert_eq!(world.deleted, 0, "seed {seed}");
         let lengths = world.logs.iter().map(|log| log.len() as u64).collect();
         assert_eq!(
             (world.dispatcher.buffer.progress(), world.dispatcher.buffer.size().bytes),

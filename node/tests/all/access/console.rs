@@ -17,7 +17,7 @@ const DATA_PAGES: [&str; 6] = [
 ];
 
 impl Secured {
-    async fn page(&self, path: &str, header: &str) -> Page {
+    pub(super) async fn page(&self, path: &str, header: &str) -> Page {
         Page::request(&self.cluster, 1, &format!("GET {path}"), &[HOST, header], "").await
     }
 
@@ -41,7 +41,7 @@ async fn nothing_is_served_without_a_valid_token() {
     let secured = Secured::start_with(1, 1, &policy(&[]), open).await;
     secured.seed("b-1", 1).await;
     let forged = format!("{}x", secured.sign_in(ROOT).await);
-    for path in DATA_PAGES.into_iter().chain(["/", "/journals"]) {
+    for path in DATA_PAGES.into_iter().chain(["/", "/journals", "/consumers"]) {
         for header in ["Accept: */*", "Authorization: Bearer wrong", &forged] {
             let page = secured.page(path, header).await;
             page.assert(401, "name=\"token\"");

@@ -46,6 +46,10 @@ async fn group_is_consumed_and_shown_only_within_the_grants() {
         assert_eq!(shown.groups[0].failing.len(), 1);
         assert!(!shown.encode_to_vec().windows(6).any(|bytes| bytes == b"secret"), "{shown:?}");
     }
+    for (token, shows_group, shows_id) in [("member", true, true), ("monitor", true, false), ("only_events", false, false)] {
+        let page = secured.page("/consumers?group=billing", &format!("Authorization: Bearer {token}")).await.body;
+        assert_eq!([page.contains("data-group"), page.contains("secret")], [shows_group, shows_id], "{token}: {page}");
+    }
 
     secured.apply(&policy(&[("member", "read = ['billing']")])).await;
     assert_eq!(eventually("the stream ends", async || call.next::<()>().await.err()).await.reason(), Reason::Denied);

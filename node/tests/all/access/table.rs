@@ -103,6 +103,7 @@ fn table(id: &str) -> Vec<Row> {
         row("Consumers/Consume", None, READ, v1::ConsumeRequest { kind: Some(v1::consume_request::Kind::Join(join)) }),
         row("Consumers/List", None, AnyPrincipal, ()),
         row("Consumers/Create", None, ADMIN, ()),
+        row("Consumers/Update", None, ADMIN, ()),
         row("Consumers/Seek", None, ADMIN, ()),
         row("Consumers/Retry", None, ADMIN, ()),
         row("Consumers/Skip", None, ADMIN, ()),

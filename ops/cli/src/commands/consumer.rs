@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use cairn_client::{Error, Group, GroupStart, NewGroup};
 use cairn_machine::SequenceNumber;
-use clap::{Args, Subcommand, value_parser};
+use clap::{ArgGroup, Args, Subcommand, value_parser};
 use serde_json::json;
 
 use crate::client::cluster::connect;
@@ -25,8 +25,16 @@ use view::{GroupView, suggest};
 pub enum ConsumerCommand {
     /// Create a group, of all events or those that match.
     #[command(after_help = "START is `beginning`, `now`, or a time, date or age (15m).\n\
-                            An event must match both filters. The settings cannot be changed later.")]
+                            An event must match both filters. They cannot be changed later.")]
     Create(CreateArguments),
+    /// Change a group's limits. It keeps its position.
+    #[command(group = ArgGroup::new("limit").args(["ack_timeout", "attempts", "parked_max"]).required(true).multiple(true))]
+    Set {
+        /// Group name.
+        name: String,
+        #[command(flatten)]
+        limits: Limits,
+    },
     /// List groups, with their state and lag.
     Ls,
     /// Print a group's settings, members, and parked and failing ids.
@@ -88,13 +96,20 @@ pub struct CreateArguments {
     /// Where to start.
     #[arg(long, value_name = "START", value_parser = start, default_value = "beginning")]
     from: GroupStart,
-    /// Time to process a batch [default: 30s].
+    #[command(flatten)]
+    limits: Limits,
+}
+
+/// The settings of a group that can change.
+#[derive(Debug, Args)]
+pub struct Limits {
+    /// Time to process a batch (30s at first).
     #[arg(long, value_name = "DURATION", value_parser = ack_timeout)]
     ack_timeout: Option<Duration>,
-    /// Failures that park an id [default: 5].
+    /// Failures that park an id (5 at first).
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=1_000))]
     attempts: Option<u32>,
-    /// Stop beyond N parked ids [default: 100].
+    /// Stop beyond N parked ids (100 at first).
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=1_000))]
     parked_max: Option<u32>,
 }
@@ -138,6 +153,12 @@ pub async fn run(command: &ConsumerCommand, options: &GlobalOptions) -> anyhow::
     let group = async |name: &str| anyhow::Ok(connect(options).await?.group(name));
     match command {
         ConsumerCommand::Create(arguments) => create(&group(&arguments.name).await?, arguments, options).await,
+        ConsumerCommand::Set { name, limits } => {
+            group(name).await?.set_limits(limits.ack_timeout, limits.attempts, limits.parked_max).await?;
+            options
+                .output
+                .record_or_lines(&json!({"name": name, "changed": true}), &[format!("Changed the limits of group {name}.")])
+        }
         ConsumerCommand::Ls => {
             let groups = connect(options).await?.groups().await?;
             options.output.rows(&Vec::from_iter(groups.into_iter().map(GroupView::of)))
@@ -170,7 +191,7 @@ pub async fn run(command: &ConsumerCommand, options: &GlobalOptions) -> anyhow::
 }
 
 async fn create(group: &Group, arguments: &CreateArguments, options: &GlobalOptions) -> anyhow::Result<()> {
-    let CreateArguments { name, tag, prefix, from, ack_timeout, attempts, parked_max } = arguments;
+    let CreateArguments { name, tag, prefix, from, limits: Limits { ack_timeout, attempts, parked_max } } = arguments;
     let new = NewGroup {
         tag: tag.clone(),
         prefix: prefix.clone(),

@@ -270,6 +270,8 @@ fn mistakes_name_the_remedy() {
     assert_eq!(setup.consumer(&["create", "g", "--from", "now", "-o", "json"]).json()["created"], false);
     for (line, code, message) in [
         (&["create", "g", "--tag", "other"][..], 4, "exists with other settings"),
+        (&["set", "g"], 2, "--ack-timeout"),
+        (&["set", "typo", "--attempts", "2"], 7, "no consumer group typo"),
         (&["create", "two words"], 3, "1 to 128 ASCII letters"),
         (&["create", "h", "--tag", ""], 3, "tag: must not be empty"),
         (&["create", "h", "--prefix", "order*"], 0, "not a pattern"),
@@ -282,6 +284,8 @@ fn mistakes_name_the_remedy() {
     ] {
         assert_fails(setup.consumer(line), code, message);
     }
+    setup.consumer(&["set", "g", "--ack-timeout", "2min"]).ok();
+    wait_for("the limit has changed", || (setup.show()["ack_timeout_ms"] == 120_000).then_some(()));
     let shown = run(&["--endpoints", &setup.cluster.endpoints, "consumer", "show", "g"]).ok();
     assert!(shown.contains(&format!("cairn --endpoints {} consumer run g", setup.cluster.endpoints)), "{shown}");
     for (line, message) in [

@@ -1,4 +1,4 @@
-//! Readers that resume after a restore: the queries of the actor library, and `journal tail --shard`.
+//! Readers that resume after a restore: the queries of the actor library, `journal tail --shard` and consumer groups.
 
 use cairn_actor::query::{Offset, ReadJournal};
 use cairn_client::{Cairn, Error};
@@ -75,4 +75,35 @@ fn offsets_past_the_restore_point_are_refused_although_the_new_cluster_has_reach
     assert_eq!(tail(&cluster, &shard, &format!("2@{id}"), "c").0, ["c"]);
     cluster.run(&["journal", "append", "account", "d"]).ok();
     assert_eq!(query(&cluster, &own).expect("the offset is of the restored cluster").0, ["d"]);
+}
+
+#[test]
+fn consumer_group_is_restored_with_its_progress_and_skips_no_new_event() {
+    let _serial = serialize_tests();
+    let root = ClusterDir::new();
+    let mut cluster = single_node(&root.cluster());
+    let archive = Archive::in_directory(&cluster.dir.join("archive"));
+    let consume = |cluster: &Cluster| texts(&cluster.run(&["consumer", "run", "g", "--exit-when-idle", "--", "cat"]).ok());
+    // A change of the limits replaces the coordinator, so the lag after it is that of the stored progress.
+    let store_progress = |cluster: &Cluster, attempts: &mut std::ops::RangeFrom<u32>| {
+        wait_for("the progress is stored", || {
+            std::thread::sleep(std::time::Duration::from_millis(1_500));
+            cluster.run(&["consumer", "set", "g", "--attempts", &attempts.next()?.to_string()]).ok();
+            consume(cluster).is_empty().then_some(())
+        });
+    };
+    let mut attempts = 6..;
+    cluster.run(&["consumer", "create", "g"]).ok();
+    cluster.run(&["journal", "append", "account", "a"]).ok();
+    assert_eq!(consume(&cluster), ["a"]);
+    store_progress(&cluster, &mut attempts);
+    archive.create(&cluster).ok();
+    cluster.run(&["journal", "append", "account", "lost", "lost", "lost"]).ok();
+    assert_eq!(consume(&cluster), ["lost"; 3]);
+    store_progress(&cluster, &mut attempts);
+    cluster.kill_all();
+
+    let _restored = archive.restore(&cluster, "restored", &[]);
+    cluster.run(&["journal", "append", "account", "b", "c"]).ok();
+    assert_eq!(consume(&cluster), ["b", "c"]);
 }

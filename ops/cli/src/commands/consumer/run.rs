@@ -210,8 +210,8 @@ impl Member<'_> {
             return format!("the member has lost the batch ({reason})");
         }
         format!(
-            "it has outlived the group's ack timeout of {}, so its events will be delivered again; lower --batch, or create the \
-             group with a longer --ack-timeout",
+            "it has outlived the group's ack timeout of {}, so its events will be delivered again; lower --batch, or raise it \
+             with `cairn consumer set --ack-timeout`",
             humantime::format_duration(self.ack_timeout)
         )
     }

@@ -38,12 +38,14 @@ struct MemberView {
     slices: u32,
     unanswered_batches: u32,
     acknowledged_events: u64,
+    failed_batches: u64,
 }
 
 #[derive(Serialize)]
 struct BlockedView {
     persistence_id: String,
     sequence_number: u64,
+    last_sequence_number: u64,
     error: String,
     #[serde(skip)]
     state: &'static str,
@@ -52,17 +54,19 @@ struct BlockedView {
 impl GroupView {
     pub(super) fn of(group: v1::ConsumerGroup) -> Self {
         let (wire_state, settings) = (group.state(), group.settings.unwrap_or_default());
-        let member = |v1::GroupMember { name, slices, unanswered_batches, acknowledged_events }| MemberView {
+        let member = |v1::GroupMember { name, slices, unanswered_batches, acknowledged_events, failed_batches }| MemberView {
             name,
             slices,
             unanswered_batches,
             acknowledged_events,
+            failed_batches,
         };
         let blocked = |state, ids: Vec<v1::BlockedJournal>| {
-            Vec::from_iter(ids.into_iter().map(|v1::BlockedJournal { persistence_id, sequence_number, error }| BlockedView {
-                persistence_id,
-                sequence_number: sequence_number.unsigned_abs(),
-                error,
+            Vec::from_iter(ids.into_iter().map(|id| BlockedView {
+                persistence_id: id.persistence_id,
+                sequence_number: id.sequence_number.unsigned_abs(),
+                last_sequence_number: id.last_sequence_number.unsigned_abs(),
+                error: id.error,
                 state,
             }))
         };
@@ -144,7 +148,9 @@ impl GroupView {
             advice.push((why, suggest(options, "retry", &[&self.name])));
         }
         if let Some(first) = self.blocked().next() {
-            let why = if self.parked.is_empty() && self.wire_state != GroupState::Stopped {
+            let why = if first.last_sequence_number > first.sequence_number {
+                "Any event of an atomic write may be at fault. To give up on its first one only, and deliver the rest of the write:"
+            } else if self.parked.is_empty() && self.wire_state != GroupState::Stopped {
                 "Failing ids are retried, and an outage looks the same. Only if the event itself is at fault, give up on it:"
             } else {
                 "To give up on an event, and deliver the later ones of its id:"
@@ -201,11 +207,12 @@ impl Row for GroupView {
 }
 
 impl Row for MemberView {
-    const COLUMNS: &'static [&'static str] = &["member", "slices", "unanswered batches", "acknowledged events"];
+    const COLUMNS: &'static [&'static str] = &["member", "slices", "unanswered batches", "acknowledged events", "failed batches"];
 
     fn cells(&self) -> Vec<String> {
         let name = if self.name.is_empty() { "-" } else { &self.name };
-        vec![name.to_owned(), self.slices.to_string(), self.unanswered_batches.to_string(), self.acknowledged_events.to_string()]
+        let counts = [self.slices.into(), self.unanswered_batches.into(), self.acknowledged_events, self.failed_batches];
+        std::iter::once(name.to_owned()).chain(counts.map(|count| count.to_string())).collect()
     }
 }
 
@@ -213,6 +220,8 @@ impl Row for &BlockedView {
     const COLUMNS: &'static [&'static str] = &["persistence id", "event", "state", "error"];
 
     fn cells(&self) -> Vec<String> {
-        vec![self.persistence_id.clone(), self.sequence_number.to_string(), self.state.to_owned(), self.error.clone()]
+        let (first, last) = (self.sequence_number, self.last_sequence_number);
+        let events = if last > first { format!("{first} to {last}") } else { first.to_string() };
+        vec![self.persistence_id.clone(), events, self.state.to_owned(), self.error.clone()]
     }
 }

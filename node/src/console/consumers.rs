@@ -1,0 +1,72 @@
+//! The page of the consumer groups, or of one group. Their coordinators describe them, so it needs a quorum.
+
+use askama::Template;
+use cairn_api::v1::{self, Failure, GroupState, Reason};
+use serde::Serialize;
+
+use super::{Frame, Visit, format, render};
+use crate::consume::groups;
+
+struct GroupView {
+    group: v1::ConsumerGroup,
+    settings: v1::GroupSettings,
+    /// A CSS class.
+    level: &'static str,
+    state: &'static str,
+    lag_events: String,
+    lag_time: String,
+}
+
+impl GroupView {
+    fn of(mut group: v1::ConsumerGroup) -> Self {
+        let (level, state) = match group.state() {
+            GroupState::Running if group.parked.is_empty() => ("good", "Running"),
+            GroupState::Running => ("warning", "Running"),
+            GroupState::NoMembers => ("warning", "No members"),
+            GroupState::BackingOff => ("critical", "Backing off"),
+            GroupState::Stopped => ("critical", "Stopped"),
+            GroupState::Unspecified => ("unknown", "Unknown"),
+        };
+        let lag_events = format!("{}{}", if group.lag_is_partial { "at least " } else { "" }, format::count(group.lag_events));
+        let lag_time = format::duration(group.lag_millis / 1_000);
+        Self { settings: group.settings.take().unwrap_or_default(), group, level, state, lag_events, lag_time }
+    }
+
+    fn blocked(&self) -> Vec<(&'static str, &v1::BlockedJournal)> {
+        let parked = self.group.parked.iter().map(|blocked| ("Parked", blocked));
+        parked.chain(self.group.failing.iter().map(|blocked| ("Failing", blocked))).collect()
+    }
+}
+
+/// What the script adds to the charts.
+#[derive(Serialize)]
+struct Sample<'a> {
+    /// The serving node's uptime.
+    seconds: f64,
+    /// Each group's name, and its lag in events and in milliseconds.
+    lags: Vec<(&'a str, u64, u64)>,
+}
+
+#[derive(Template)]
+#[template(path = "consumers.html")]
+struct ConsumersPage<'a> {
+    frame: &'a Frame,
+    /// Empty on the page of all groups.
+    only: &'a str,
+    groups: &'a [GroupView],
+    /// Why the groups are unknown. The page stays, with its charts, for as long as a failover takes.
+    problem: Option<String>,
+    sample: String,
+}
+
+pub(super) async fn page(visit: &Visit) -> Result<String, Failure> {
+    let (core, only) = (&*visit.browser.core, visit.parameters.text("group"));
+    let (groups, problem) = match groups::list(core, only, &visit.browser.caller.grants()?, visit.browser.deadline).await {
+        Ok(groups) => (groups.into_iter().map(GroupView::of).collect(), None),
+        Err(failure) if matches!(failure.reason(), Reason::Invalid | Reason::TooLarge) => return Err(failure),
+        Err(failure) => (Vec::new(), Some(format::sentence(&failure.message))),
+    };
+    let lags = groups.iter().map(|GroupView { group, .. }| (group.name.as_str(), group.lag_events, group.lag_millis)).collect();
+    let sample = serde_json::to_string(&Sample { seconds: core.started.elapsed().as_secs_f64(), lags }).expect("it has no maps");
+    Ok(render(&ConsumersPage { frame: &visit.frame, only, groups: &groups, problem, sample }))
+}
