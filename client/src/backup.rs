@@ -139,5 +139,5 @@ async fn next_message(messages: &mut Streaming<BaseResponse>, node: &Node) -> Re
         Ok(None) => Failed::Lost(format!("{} ended a base before its last frame", node.address())),
         Err(failed) => failed,
     };
-    Err(failed.final_failure().map_or_else(|| failed.deadline_error(false), |failure| Error::from_failure(failure.clone())))
+    Err(failed.into_read_error())
 }

@@ -21,6 +21,7 @@ use crate::error::Error;
 use crate::follow::FollowShardRequest;
 use crate::journal::Journal;
 use crate::listing::Journals;
+use crate::maintenance::Maintenance;
 use crate::routing::router::Router;
 use crate::subscribe::SubscribeRequest;
 use crate::tls::Tls;
@@ -156,6 +157,12 @@ impl Cairn {
     #[must_use]
     pub fn cluster(&self) -> Cluster {
         Cluster::new(self.client.clone())
+    }
+
+    /// Returns a handle for counting and pruning the events of many journals.
+    #[must_use]
+    pub fn maintenance(&self) -> Maintenance {
+        Maintenance::new(self.client.clone())
     }
 
     /// Returns a handle for taking backups. The replicas keep the log entries that the agent with this id has not acknowledged.

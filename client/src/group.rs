@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::v1::consumers_client::ConsumersClient;
-use cairn_api::v1::{self, Failure, Reason, group_start};
+use cairn_api::v1::{self, Reason, group_start};
 use cairn_machine::{SequenceNumber, Timestamp};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::client::Client;
 use crate::error::Error;
 use crate::routing::router::{Effect, Target};
-use crate::transport::attempt::Failed;
+use crate::transport::attempt::{Failed, classify_new_call};
 use crate::transport::connector::RpcChannel;
 use crate::transport::node_channels::Node;
 use crate::write::parse_persistence_id;
@@ -240,12 +240,7 @@ async fn call<M: Clone, Reply, Sent: Future<Output = Result<Response<Reply>, Sta
     client.router().call_as_part(&Target::Any, effect, may_be_applied, client.deadline(), attempt).await?
 }
 
-/// Classifies the failure of a call on a group. Both an old node and a proxy without a route respond with `UNIMPLEMENTED`, but
-/// only the node reports its status.
+/// Classifies the failure of a call on a group.
 pub(crate) async fn classify(node: &Node, status: Status) -> Failed {
-    if status.code() == Code::Unimplemented && node.cluster().status(node.unary_request(v1::StatusRequest {})).await.is_ok() {
-        let message = format!("the node at {} has no consumer groups; upgrade all nodes of the cluster", node.address());
-        return Failure::new(Reason::Invalid, message).into();
-    }
-    status.into()
+    classify_new_call(node, status, "consumer groups").await
 }

@@ -16,6 +16,7 @@ mod journals;
 mod origin;
 pub mod payload;
 mod sign_in;
+mod storage;
 mod views;
 
 use std::sync::{Arc, Weak};
@@ -70,10 +71,11 @@ enum Page {
     Snapshot,
     Tags,
     Consumers,
+    Storage,
 }
 
 /// All at the top level, so that links are relative and work under any prefix of a proxy.
-const PAGES: [(&str, Page); 8] = [
+const PAGES: [(&str, Page); 9] = [
     ("/", Page::Cluster),
     ("/journals", Page::Journals),
     ("/journal", Page::Journal),
@@ -82,6 +84,7 @@ const PAGES: [(&str, Page); 8] = [
     ("/snapshot", Page::Snapshot),
     ("/tags", Page::Tags),
     ("/consumers", Page::Consumers),
+    ("/storage", Page::Storage),
 ];
 
 /// Closes the connection of a request.
@@ -94,6 +97,7 @@ struct Console {
     listens_on_loopback: bool,
     sessions: Sessions,
     surveys: cluster::Surveys,
+    scans: storage::Scans,
     pages: Semaphore,
 }
 
@@ -106,6 +110,7 @@ pub(crate) fn routes(core: CoreSlot, readiness: watch::Receiver<Vec<NotReady>>, 
         listens_on_loopback,
         sessions: Sessions::default(),
         surveys: cluster::Surveys::default(),
+        scans: storage::Scans::default(),
         pages,
     };
     let mut routes = Router::new()
@@ -175,6 +180,7 @@ async fn serve(console: Arc<Console>, page: Page, request: Request) -> Response 
             Page::Tags => console.with_permit(journals::tagged(&visit)).await,
             // It waits for peers too.
             Page::Consumers => consumers::page(&visit).await,
+            Page::Storage => storage::page(&console.scans, &visit).await,
         }
     };
     let late = || Failure::new(Reason::Unavailable, "the node could not read this page in time; try again, or try another node");
@@ -242,6 +248,7 @@ impl Console {
                     Page::Cluster => "cluster",
                     Page::Tags => "tags",
                     Page::Consumers => "consumers",
+                    Page::Storage => "storage",
                     _ => "journals",
                 },
                 node_id: Some(core.identity.node_id.0),
@@ -304,7 +311,7 @@ fn failed(visit: &Visit, page: Page, failure: &Failure) -> Response {
         _ => (StatusCode::SERVICE_UNAVAILABLE, "Not available"),
     };
     let readable = journals::Readable::of(visit);
-    let may_search = !matches!(page, Page::Cluster | Page::Tags | Page::Consumers)
+    let may_search = !matches!(page, Page::Cluster | Page::Tags | Page::Consumers | Page::Storage)
         && readable.as_ref().is_none_or(|it| !it.prefixes.is_empty());
     let is_search_useful = may_search && status.is_client_error();
     let page = ProblemPage {

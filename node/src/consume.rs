@@ -13,5 +13,6 @@ mod member;
 mod reader;
 mod record;
 mod supervisor;
+pub(crate) mod unacknowledged;
 
 pub(crate) use supervisor::supervise;

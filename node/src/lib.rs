@@ -18,6 +18,7 @@ mod data_dir;
 mod error;
 mod health;
 mod limits;
+mod maintenance;
 mod membership;
 mod network;
 mod node;

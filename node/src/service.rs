@@ -23,6 +23,7 @@ mod cluster;
 mod consumers;
 pub(crate) mod forwarding;
 mod journal;
+mod maintenance;
 mod pipeline;
 mod save_snapshot;
 pub(crate) mod server;

@@ -1,10 +1,11 @@
 //! Classifies a failed attempt: whether it may have been applied, and whether to retry it.
 
-use cairn_api::v1::{Applied, Failure, Reason, TooMany};
-use tonic::Status;
+use cairn_api::v1::{Applied, Failure, Reason, StatusRequest, TooMany};
+use tonic::{Code, Status};
 
 use crate::error::Error;
 use crate::transport::connector::not_connected;
+use crate::transport::node_channels::Node;
 
 /// Why an attempt produced no result.
 #[derive(Clone, Debug)]
@@ -105,6 +106,11 @@ impl Failed {
         }
     }
 
+    /// The error of a stream that is not resumed.
+    pub(crate) fn into_read_error(self) -> Error {
+        self.final_failure().map_or_else(|| self.deadline_error(false), |failure| Error::from_failure(failure.clone()))
+    }
+
     /// A human-readable description.
     pub(crate) fn message(&self) -> &str {
         match self {
@@ -112,4 +118,14 @@ impl Failed {
             Self::Refused(message) | Self::NotSent(message) | Self::Lost(message) => message,
         }
     }
+}
+
+/// Classifies the failure of a call that older releases lack. Both an old node and a proxy without a route respond with
+/// `UNIMPLEMENTED`, but only the node reports its status.
+pub(crate) async fn classify_new_call(node: &Node, status: Status, feature: &str) -> Failed {
+    if status.code() == Code::Unimplemented && node.cluster().status(node.unary_request(StatusRequest {})).await.is_ok() {
+        let message = format!("the node at {} has no {feature}; upgrade all nodes of the cluster", node.address());
+        return Failure::new(Reason::Invalid, message).into();
+    }
+    status.into()
 }

@@ -22,6 +22,7 @@ use cairn_api::v1::cluster_client::ClusterClient;
 use cairn_api::v1::consumers_client::ConsumersClient;
 use cairn_api::v1::erasure_client::ErasureClient;
 use cairn_api::v1::journal_client::JournalClient;
+use cairn_api::v1::maintenance_client::MaintenanceClient;
 use cairn_api::v1::pipeline_response::response;
 use cairn_api::v1::snapshots_client::SnapshotsClient;
 use cairn_api::v1::streams_client::StreamsClient;
@@ -252,6 +253,10 @@ impl Node {
 
     pub(crate) fn addresses(&self) -> AddressesClient<RpcChannel> {
         AddressesClient::new(self.calls.clone())
+    }
+
+    pub(crate) fn maintenance(&self) -> MaintenanceClient<RpcChannel> {
+        MaintenanceClient::new(self.streams.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     pub(crate) fn erasure(&self) -> ErasureClient<RpcChannel> {

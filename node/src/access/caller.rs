@@ -104,22 +104,29 @@ impl Caller {
         Ok(Visible { prefixes, is_restricted: !readable.contains("") })
     }
 
+    /// Authorizes a call that changes every journal that starts with `prefix`.
+    pub(crate) fn authorize_every(&self, access: Access, prefix: &str) -> Result<(), Failure> {
+        self.check_every(access, prefix, &format!("has no `{access}` grant for every persistence id with this prefix"))?;
+        self.0.iter().for_each(|call| call.hold(access, Prefixes::new([prefix])));
+        Ok(())
+    }
+
     /// Checks that the caller may know of a consumer group, before it is looked up.
     pub(crate) fn authorize_group_name(&self, name: &PersistenceId) -> Result<(), Failure> {
-        self.check_read(name.as_str(), "has no `read` grant for the name of this consumer group")
+        self.check_every(Access::Read, name.as_str(), "has no `read` grant for the name of this consumer group")
     }
 
     /// Authorizes a member of a consumer group. It must be allowed every event, because no other member gets its share.
     pub(crate) fn authorize_group(&self, name: &PersistenceId, prefix: &str) -> Result<(), Failure> {
-        self.check_read(prefix, "has no `read` grant for every persistence id of this consumer group")?;
+        self.check_every(Access::Read, prefix, "has no `read` grant for every persistence id of this consumer group")?;
         self.0.iter().for_each(|call| call.hold(Access::Read, Prefixes::new([name.as_str(), prefix])));
         Ok(())
     }
 
-    fn check_read(&self, prefix: &str, lack: &str) -> Result<(), Failure> {
+    fn check_every(&self, access: Access, prefix: &str, lack: &str) -> Result<(), Failure> {
         let Some(call) = &self.0 else { return Ok(()) };
         let principal = call.principal()?;
-        if principal.prefixes(Access::Read).contains(prefix) {
+        if principal.prefixes(access).contains(prefix) {
             return Ok(());
         }
         Err(call.gate.denied(&principal, call.uri.path(), lack, Some(prefix)))

@@ -47,6 +47,11 @@ pub(super) fn time(micros: i64) -> String {
         .map_or_else(|_| format!("{micros} µs"), |time| time.strftime("%Y-%m-%d %H:%M:%S%.3f").to_string())
 }
 
+/// In UTC.
+pub(super) fn date(micros: i64) -> String {
+    jiff::Timestamp::from_microsecond(micros).map_or_else(|_| time(micros), |time| time.strftime("%Y-%m-%d").to_string())
+}
+
 /// Turns an error message into a sentence.
 pub(super) fn sentence(message: &str) -> String {
     let mut characters = message.trim_end_matches('.').chars();

@@ -93,9 +93,9 @@ impl Erasure for ClusterService {
         let outcome = async {
             let grants = caller.grants()?;
             let mut response = purge(&self.core, request.into_inner()).await?;
-            for upload in response.uploads.iter_mut().filter(|upload| !grants.may_see(&upload.persistence_id)) {
-                HIDDEN_ID.clone_into(&mut upload.persistence_id);
-            }
+            let uploads = response.uploads.iter_mut().map(|upload| &mut upload.persistence_id);
+            let ids = uploads.chain(response.deleted_events.iter_mut().map(|deleted| &mut deleted.persistence_id));
+            ids.filter(|id| !grants.may_see(id)).for_each(|id| HIDDEN_ID.clone_into(id));
             Ok(response)
         };
         respond(&self.core, "Erasure/Purge", outcome.await)

@@ -10,6 +10,7 @@ use cairn_api::v1::cluster_server::ClusterServer;
 use cairn_api::v1::consumers_server::ConsumersServer;
 use cairn_api::v1::erasure_server::ErasureServer;
 use cairn_api::v1::journal_server::JournalServer;
+use cairn_api::v1::maintenance_server::MaintenanceServer;
 use cairn_api::v1::snapshots_server::SnapshotsServer;
 use cairn_api::v1::streams_server::StreamsServer;
 use cairn_api::v1::{Failure, Reason};
@@ -26,6 +27,7 @@ use super::backup::BackupService;
 use super::cluster::ClusterService;
 use super::consumers::ConsumersService;
 use super::journal::JournalService;
+use super::maintenance::MaintenanceService;
 use super::snapshots::SnapshotsService;
 use super::streams::StreamsService;
 use crate::access::{AccessLayer, Rechecked};
@@ -112,6 +114,7 @@ pub(crate) fn spawn(
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
         )
         .add_service(ConsumersServer::new(ConsumersService { core: Arc::clone(&core) }))
+        .add_service(MaintenanceServer::new(MaintenanceService { core: Arc::clone(&core) }))
         .add_service(BackupServer::new(BackupService { core: Arc::clone(&core) }))
         .add_service(ErasureServer::new(cluster.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(AddressesServer::new(cluster.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))

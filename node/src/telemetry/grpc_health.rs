@@ -2,14 +2,17 @@
 
 use cairn_api::readiness::NotReady;
 use cairn_api::v1::{
-    addresses_server, backup_server, cluster_server, erasure_server, journal_server, snapshots_server, streams_server,
+    addresses_server, backup_server, cluster_server, consumers_server, erasure_server, journal_server, maintenance_server,
+    snapshots_server, streams_server,
 };
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
-const SERVICES: [&str; 7] = [
+const SERVICES: [&str; 9] = [
+    consumers_server::SERVICE_NAME,
+    maintenance_server::SERVICE_NAME,
     addresses_server::SERVICE_NAME,
     erasure_server::SERVICE_NAME,
     journal_server::SERVICE_NAME,

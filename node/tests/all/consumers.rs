@@ -82,7 +82,7 @@ impl Member {
     }
 
     /// Acknowledges `count` events, and fails each batch that has the event `poison`.
-    async fn take_except(&mut self, count: usize, poison: (&str, u64)) -> Seen {
+    pub async fn take_except(&mut self, count: usize, poison: (&str, u64)) -> Seen {
         let mut seen = Seen::new();
         while seen.values().map(Vec::len).sum::<usize>() < count {
             let batch = self.next().await.expect("is delivered");

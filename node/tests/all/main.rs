@@ -20,6 +20,7 @@ mod import;
 mod inline_reads;
 mod interrupted_changes;
 mod introspection;
+mod maintenance;
 mod membership;
 mod memory_budget;
 mod message_size;

@@ -209,6 +209,29 @@ class Journals(Console):
         expect(self.page.locator("pre")).to_contain_text("café 1999")
         self.assertTrue(self.page.locator("pre").evaluate("pre => pre.scrollHeight <= pre.clientHeight"))
 
+    def test_storage_shows_the_largest_first_and_counts_again(self) -> None:
+        self.cluster.cairn("journal", "append", f"{MARKUP}|large", "--tag", f"{MARKUP}!", text="x" * 1_000_000)
+        self.open_journal(f"{MARKUP}|large")
+        self.page.get_by_role("link", name="Storage").click()
+        self.page.get_by_role("link", name="Count again").click()
+        first = self.page.locator("#groups tbody tr").first
+        expect(first.locator("td").first).to_have_text(MARKUP)
+        expect(first.locator("td").nth(3)).to_have_text("1")
+        self.assertEqual(first.locator("progress").evaluate("bar => bar.position"), 1)
+        expect(self.page.locator("main").locator("img, script")).to_have_count(0)
+
+        self.append(f"{MARKUP}|large", "more")
+        self.open_journal(f"{MARKUP}|large")
+        expect(self.events).to_have_count(2)
+        self.page.get_by_role("link", name="Storage").click()
+        self.page.get_by_role("link", name="Count again").click()
+        expect(first.locator("td").nth(3)).to_have_text("2")
+        self.page.get_by_role("link", name="Tag", exact=True).click()
+        expect(self.page.locator("#groups th").first).to_have_text("Tag")
+        expect(first.locator("td").first).to_have_text(f"{MARKUP}!")
+        self.page.locator("#largest a").first.click()
+        expect(self.page.locator("h1")).to_have_text(f"{MARKUP}|large")
+
     def test_pages_fit_a_phone(self) -> None:
         long = "x" * 300
         self.append(long, long, "--manifest", long, "--tag", long[:200])
@@ -216,7 +239,7 @@ class Journals(Console):
         self.open_journal(long)
         self.cluster.cairn("consumer", "create", long[:128], "--prefix", long)
         paths = ["", "journals", f"journal?id={long}", f"event?id={long}&number=1&hex=true", f"tags?tag={long[:200]}"]
-        for path in [*paths, "consumers", f"consumers?group={long[:128]}"]:
+        for path in [*paths, "storage", "consumers", f"consumers?group={long[:128]}"]:
             self.assertEqual(self.open(path), 200)
             for summary in self.page.locator("summary").all():
                 summary.click()

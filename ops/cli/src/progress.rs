@@ -3,6 +3,7 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use cairn_client::v1::ScanProgress;
 use cairn_client::{Journal, Transfer};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::sync::watch;
@@ -50,6 +51,15 @@ pub async fn of_snapshot<T>(what: &'static str, journal: Journal, work: impl Asy
         }
     };
     bar.iter().for_each(ProgressBar::finish_and_clear);
+    outcome
+}
+
+/// Shows the progress of a scan, which `work` reports to the function passed to it.
+pub async fn of_scan<T>(what: &'static str, work: impl AsyncFnOnce(&dyn Fn(ScanProgress)) -> T) -> T {
+    let bar = spinner(what);
+    let outcome =
+        work(&|ScanProgress { journals, events }| bar.set_message(format!("{events} events in {journals} journals"))).await;
+    bar.finish_and_clear();
     outcome
 }
 

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::v1::PurgeResponse;
-use cairn_api::v1::purge_response::{State, Upload};
+use cairn_api::v1::purge_response::{DeletedEvents, State, Upload};
+use cairn_api::v1::{Failure, PurgeResponse};
 use cairn_machine::limits::UPLOAD_IDLE_MICROS_MAX;
 use cairn_storage::StoreError;
 use cairn_storage::engine::CompactionOutcome;
@@ -15,8 +15,10 @@ use cairn_storage::log::Log;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::access::Visible;
 use crate::core::{Core, Shard};
 use crate::data_dir::old_files;
+use crate::maintenance::Journals;
 
 /// A replica must catch up, or at least make progress, within this time.
 const CATCH_UP_STALL_MAX: Duration = Duration::from_secs(30);
@@ -31,6 +33,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const WAL_MAX: Duration = Duration::from_secs(15 * 60);
 /// The steps beside the one for each shard: catching up, the logs and the WAL.
 const OTHER_STEPS: u32 = 3;
+/// The number of journals with logically deleted events that a response names.
+const DELETED_NAMED_MAX: usize = 20;
 
 /// Runs this node's purges.
 pub(crate) struct Worker {
@@ -97,7 +101,23 @@ impl Worker {
                 }
             }
         }
+        self.list_deleted_events(&mut remains).await.map_err(|failure| failure.message)?;
         Ok(remains)
+    }
+
+    async fn list_deleted_events(&self, remains: &mut PurgeResponse) -> Result<(), Failure> {
+        let all = Visible::all_with("");
+        let mut journals = Journals::new(&self.core, &all);
+        while let Some((_, page)) = journals.next_page().await? {
+            for journal in page.into_iter().filter(|journal| journal.head.deleted_to > journal.head.removed_to) {
+                remains.journals_with_deleted_events += 1;
+                if remains.deleted_events.len() < DELETED_NAMED_MAX {
+                    let (from, to) = (journal.head.removed_to.to_wire() + 1, journal.head.deleted_to.to_wire());
+                    remains.deleted_events.push(DeletedEvents { persistence_id: journal.persistence_id.into(), from, to });
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn purge_store(&self, shard: &Shard) -> Result<(), String> {

@@ -41,7 +41,7 @@ async fn nothing_is_served_without_a_valid_token() {
     let secured = Secured::start_with(1, 1, &policy(&[]), open).await;
     secured.seed("b-1", 1).await;
     let forged = format!("{}x", secured.sign_in(ROOT).await);
-    for path in DATA_PAGES.into_iter().chain(["/", "/journals", "/consumers"]) {
+    for path in DATA_PAGES.into_iter().chain(["/", "/journals", "/consumers", "/storage"]) {
         for header in ["Accept: */*", "Authorization: Bearer wrong", &forged] {
             let page = secured.page(path, header).await;
             page.assert(401, "name=\"token\"");
@@ -75,6 +75,14 @@ async fn session_has_the_current_grants_of_its_token() {
     assert_eq!(secured.page("/journals", &session).await.journals(), ["a-1", "c-1"]);
     secured.page("/journal?id=a-1", &session).await.assert(200, "data-number=\"1\"");
     assert_eq!(secured.page("/tags?tag=tag", &session).await.between("href=\"event?id=", "&"), ["a-1", "c-1"]);
+    // The scan of a principal with more grants is not shared.
+    for (header, expected) in [("Authorization: Bearer root", &["b-1", "b-2", "a-1", "c-1"][..]), (&session, &["a-1", "c-1"])] {
+        let counted = async || Some(secured.page("/storage", header).await).filter(|page| page.body.contains("Count again"));
+        let page = cairn_testkit::eventually("the scan ends", counted).await;
+        let mut ids = page.between("href=\"journal?id=", "\"");
+        ids.sort_by_key(|id| (!id.starts_with('b'), id.to_owned()));
+        assert_eq!(ids, expected);
+    }
     // The refusal does not say whether the journal exists.
     for path in DATA_PAGES[..5].iter().chain(&["/journal?id=b-3"]) {
         secured.page(path, &session).await.assert(403, "has no `read` grant");

@@ -74,6 +74,7 @@ fn table(id: &str) -> Vec<Row> {
     let list_services = Some(tonic_reflection::pb::v1::server_reflection_request::MessageRequest::ListServices(String::new()));
     let reflection = tonic_reflection::pb::v1::ServerReflectionRequest { host: String::new(), message_request: list_services };
     let subscribe = |prefix: &str| v1::SubscribeRequest { persistence_id_prefix: prefix.into(), ..Default::default() };
+    let prune = v1::PruneRequest { persistence_id_prefix: "app|".into(), older_than_millis: Some(u64::MAX), ..Default::default() };
     let join = v1::consume_request::Join { group: GROUP.into(), ..Default::default() };
     vec![
         row("Journal/Write", Some("write"), WRITE, write_request(id, 1, b"event")),
@@ -108,6 +109,9 @@ fn table(id: &str) -> Vec<Row> {
         row("Consumers/Retry", None, ADMIN, ()),
         row("Consumers/Skip", None, ADMIN, ()),
         row("Consumers/Delete", None, ADMIN, ()),
+        row("Maintenance/Stats", None, READ, v1::StatsRequest { persistence_id_prefix: "app|".into(), ..Default::default() }),
+        row("Maintenance/Stats", None, READ_ANYWHERE, ()),
+        row("Maintenance/Prune", None, DELETE, prune),
         row("Cluster/Status", None, AnyPrincipal, ()),
         row("Cluster/Add", None, ADMIN, ()),
         row("Cluster/Remove", None, ADMIN, v1::RemoveRequest { node_id: 99 }),

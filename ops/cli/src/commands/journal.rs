@@ -1,13 +1,16 @@
 //! `cairn journal`: admin commands for events.
 
 mod append;
+mod delete;
 mod import_export;
+mod prune;
 mod query;
 mod read;
+mod stats;
 mod tail_shard;
 pub(super) mod view;
 
-use cairn_client::{Deletion, Listing};
+use cairn_client::Listing;
 use cairn_machine::SequenceNumber;
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -48,12 +51,21 @@ pub enum JournalCommand {
         /// Persistence id.
         persistence_id: String,
         /// Last sequence number to delete, or `all`.
-        #[arg(value_parser = delete_bound)]
-        to: DeleteBound,
+        #[arg(value_parser = delete::bound)]
+        to: SequenceNumber,
         /// Remove the events and reclaim their space.
         #[arg(long)]
         permanent: bool,
+        /// Only report what it would delete.
+        #[arg(long)]
+        dry_run: bool,
     },
+    /// Permanently delete the old events of many journals.
+    #[command(after_help = prune::HELP)]
+    Prune(prune::PruneArguments),
+    /// Count events and bytes by entity type, tag or manifest.
+    #[command(after_help = stats::HELP)]
+    Stats(stats::StatsArguments),
     /// List journals.
     Ls {
         /// Only persistence ids with this prefix.
@@ -84,22 +96,6 @@ pub struct FromNode {
     local: bool,
 }
 
-/// Upper bound of a deletion.
-#[derive(Clone, Copy, Debug)]
-pub enum DeleteBound {
-    /// All current events.
-    All,
-    /// Up to and including this sequence number.
-    To(u64),
-}
-
-fn delete_bound(text: &str) -> Result<DeleteBound, String> {
-    match text {
-        "all" => Ok(DeleteBound::All),
-        number => number.parse().map(DeleteBound::To).map_err(|error| format!("expected `all` or a sequence number: {error}")),
-    }
-}
-
 /// Runs `cairn journal`.
 ///
 /// # Errors
@@ -111,7 +107,11 @@ pub async fn run(command: &JournalCommand, options: &GlobalOptions) -> anyhow::R
         JournalCommand::Tail(arguments) => signals::interruptible(read::tail(arguments, options)).await,
         JournalCommand::Query(arguments) => query::run(arguments, options).await,
         JournalCommand::Highest { persistence_id } => highest(persistence_id, options).await,
-        JournalCommand::DeleteTo { persistence_id, to, permanent } => delete_to(persistence_id, *to, *permanent, options).await,
+        JournalCommand::DeleteTo { persistence_id, to, permanent, dry_run } => {
+            delete::run(persistence_id, *to, *permanent, *dry_run, options).await
+        }
+        JournalCommand::Prune(arguments) => prune::run(arguments, options).await,
+        JournalCommand::Stats(arguments) => stats::run(arguments, options).await,
         JournalCommand::Ls { prefix, limit } => list(prefix, *limit, options).await,
         JournalCommand::Import(arguments) => signals::interruptible(import_export::import_file(arguments, options)).await,
         JournalCommand::Export(arguments) => signals::interruptible(import_export::export_file(arguments, options)).await,
@@ -140,31 +140,6 @@ async fn highest(persistence_id: &str, options: &GlobalOptions) -> anyhow::Resul
         epoch: known.epoch.0,
         writer: known.writer.as_str().to_owned(),
         snapshots_ever_saved: known.saves.0,
-    })
-}
-
-#[derive(Serialize)]
-struct DeletedView {
-    persistence_id: String,
-    deleted_to: u64,
-    highest: u64,
-    permanent: bool,
-}
-
-async fn delete_to(persistence_id: &str, to: DeleteBound, permanent: bool, options: &GlobalOptions) -> anyhow::Result<()> {
-    let journal = connect(options).await?.journal(persistence_id)?;
-    let deletion = if permanent { Deletion::Permanent } else { Deletion::Logical };
-    let to = match to {
-        DeleteBound::All => SequenceNumber::MAX,
-        DeleteBound::To(number) => SequenceNumber(number),
-    };
-    let deleted = journal.delete_to(to, deletion).await?;
-    options.output.record(&DeletedView {
-        persistence_id: persistence_id.to_owned(),
-        // Events above `to` that an earlier request deleted may be only logically deleted.
-        deleted_to: if permanent { deleted.deleted_to.min(to) } else { deleted.deleted_to }.0,
-        highest: deleted.highest.0,
-        permanent,
     })
 }
 

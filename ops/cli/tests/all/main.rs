@@ -18,6 +18,7 @@ mod input;
 mod inspecting;
 mod layering;
 mod leaks;
+mod maintenance;
 mod membership;
 mod migrate;
 mod moved_actors;

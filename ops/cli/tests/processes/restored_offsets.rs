@@ -87,7 +87,7 @@ fn consumer_group_is_restored_with_its_progress_and_skips_no_new_event() {
     // A change of the limits replaces the coordinator, so the lag after it is that of the stored progress.
     let store_progress = |cluster: &Cluster, attempts: &mut std::ops::RangeFrom<u32>| {
         wait_for("the progress is stored", || {
-            std::thread::sleep(std::time::Duration::from_millis(1_500));
+            one_thread().block_on(async { tokio::time::sleep(std::time::Duration::from_millis(1_500)).await });
             cluster.run(&["consumer", "set", "g", "--attempts", &attempts.next()?.to_string()]).ok();
             consume(cluster).is_empty().then_some(())
         });

@@ -24,11 +24,21 @@ const BACKUPS: &str = "Backups, exports and the directories of removed nodes sti
 /// The result of a purge.
 #[derive(Serialize)]
 struct Report {
-    /// Whether the deleted data is gone from every member.
+    /// Whether the permanently deleted data is gone from every member.
     complete: bool,
     nodes: Vec<NodeReport>,
     uploads: BTreeSet<UploadReport>,
+    /// A purge keeps logically deleted events. This counts their journals, and `deleted_events` names the first few.
+    journals_with_deleted_events: u64,
+    deleted_events: Vec<DeletedReport>,
     note: &'static str,
+}
+
+#[derive(Serialize)]
+struct DeletedReport {
+    persistence_id: String,
+    from: i64,
+    to: i64,
 }
 
 #[derive(Serialize)]
@@ -181,7 +191,11 @@ fn report(members: &BTreeMap<u64, Member>) -> Report {
         .collect();
     let complete =
         nodes.iter().all(|node| node.purged && node.quarantined.is_empty()) && !uploads.iter().any(|upload| upload.abandoned);
-    Report { complete, nodes, uploads, note: BACKUPS }
+    let most = members.values().map(|member| &member.progress).max_by_key(|progress| progress.journals_with_deleted_events);
+    let PurgeResponse { journals_with_deleted_events, deleted_events, .. } = most.cloned().unwrap_or_default();
+    let deleted_events =
+        deleted_events.into_iter().map(|it| DeletedReport { persistence_id: it.persistence_id, from: it.from, to: it.to });
+    Report { complete, nodes, uploads, journals_with_deleted_events, deleted_events: deleted_events.collect(), note: BACKUPS }
 }
 
 fn lines(report: &Report) -> Vec<String> {
@@ -203,6 +217,17 @@ fn lines(report: &Report) -> Vec<String> {
         } else {
             format!("shard {shard}: a snapshot upload of {persistence_id:?} is unfinished, and was kept")
         });
+    }
+    if let journals @ 1.. = report.journals_with_deleted_events {
+        lines.push(format!(
+            "Logically deleted events remain in {journals} journal(s). To erase them, delete them with --permanent and purge again:"
+        ));
+        let range =
+            |DeletedReport { persistence_id, from, to }: &DeletedReport| format!("  {persistence_id}: events {from} to {to}");
+        lines.extend(report.deleted_events.iter().map(range));
+        if journals > report.deleted_events.len() as u64 {
+            lines.push("  and more: in `cairn journal ls`, their `deleted to` is above their `removed to`".to_owned());
+        }
     }
     lines.push(report.note.to_owned());
     lines
