@@ -39,6 +39,8 @@ pub(crate) struct Hold {
     pub position: u64,
     #[prost(string, optional, tag = "4")]
     pub error: Option<String>,
+    #[prost(uint64, tag = "5")]
+    pub last_sequence_number: u64,
 }
 
 impl Record {

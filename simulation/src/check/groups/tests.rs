@@ -22,7 +22,7 @@ fn stream(member: u64) -> StreamId {
 }
 
 fn record(finished: u64, held_at: Option<u64>) -> Record {
-    let hold = |at| Hold { persistence_id: "a".to_owned(), sequence_number: at, position: at, error: None };
+    let hold = |at| Hold { persistence_id: "a".to_owned(), sequence_number: at, position: at, ..Hold::default() };
     let holds = held_at.map(hold).into_iter().collect();
     Record { generation: 1, coordinator: 1, finished: vec![finished], holds, ..Record::default() }
 }
