@@ -201,8 +201,8 @@ impl Buffer {
 
     /// Finishes an id's `count` oldest events. Returns whether it has more.
     pub(super) fn finish(&mut self, id: &PersistenceId, count: usize) -> bool {
-        let last = &self.journals[id].events[count - 1];
         if let Some(hold) = self.holds.get_mut(id).filter(|hold| hold.state == HoldState::CatchingUp) {
+            let last = &self.journals[id].events[count - 1];
             (hold.number, hold.position) = (SequenceNumber(last.number.0 + 1), Position(last.position.0 + 1));
         }
         self.remove(id, count)

@@ -23,6 +23,9 @@ use crate::read::follow::EMPTY_POLL_PAUSE;
 const BUFFER_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The pause after reaching a shard's end. It lets batches fill up, which saves more than it delays.
 const POLL_PAUSE: Duration = Duration::from_millis(5);
+/// The same after a page of this many events. The next page is then large enough to be read off the thread that runs Raft.
+const BUSY_POLL_PAUSE: Duration = Duration::from_millis(15);
+const BUSY_PAGE_EVENTS: usize = 128;
 /// The lag is partial if no read that started within this time has reached a growing shard's end.
 const POLL_OVERDUE: Duration = Duration::from_millis(200);
 /// Counting a backlog pauses for this many times as long as it has run.
@@ -114,6 +117,11 @@ impl<'a> Reading<'a> {
                 self.count_at = now + ((now - started) * COUNT_PAUSE_FACTOR).max(EMPTY_POLL_PAUSE);
             }
         }
+        // Starts the next read now, so that a storage thread works on it while this one handles batches and answers.
+        if let Some(mut read) = self.next(&dispatcher.buffer, has_members).now_or_never().transpose()? {
+            let finished = (&mut read).now_or_never();
+            self.running = Some((finished.map_or(read, |found| std::future::ready(found).boxed()), now));
+        }
         Ok(())
     }
 
@@ -174,7 +182,12 @@ impl<'a> Reading<'a> {
         }
         if page.is_at_end {
             reads.at_end = Some(started);
-            reads.next_at = Instant::now() + if page.events.is_empty() { EMPTY_POLL_PAUSE } else { POLL_PAUSE };
+            reads.next_at = Instant::now()
+                + match page.events.len() {
+                    0 => EMPTY_POLL_PAUSE,
+                    1..BUSY_PAGE_EVENTS => POLL_PAUSE,
+                    _ => BUSY_POLL_PAUSE,
+                };
         }
         dispatcher.add_page(shard, page.events, page.reached, started);
     }

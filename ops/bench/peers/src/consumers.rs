@@ -72,9 +72,9 @@ pub(crate) async fn catch_up(system: &Arc<dyn System>, plan: &Plan) -> Result<Sa
     .await
 }
 
-/// Writers alone, as the baseline, and then with a group that consumes their events.
+/// Writers with a group that consumes their events.
 pub(crate) async fn append_consumed(system: &Arc<dyn System>, plan: &Plan) -> Result<Sample> {
-    let baseline = append_alone(system, plan).await?;
+    let before = append_before(system, plan).await?;
     let appenders = Appenders::new(system, "consumed", Point::background()).await?;
     system.create_group(false).await.context("create the group")?;
     let writes = Meter::start(plan.warm_up, plan.duration);
@@ -86,23 +86,33 @@ pub(crate) async fn append_consumed(system: &Arc<dyn System>, plan: &Plan) -> Re
         stored += system.highest(&journal_name("consumed", ordinal)).await?;
     }
     group.finish(stored).await?;
-    Ok(Sample { baseline, ..sample })
+    system.delete_group().await.context("delete the group")?;
+    Ok(Sample { baseline: baseline(system, plan, before).await?, ..sample })
 }
 
-/// Writers alone, as the baseline, and then with subscribers that match none of their events.
+/// Writers with subscribers that match none of their events.
 pub(crate) async fn append_watched(system: &Arc<dyn System>, plan: &Plan) -> Result<Sample> {
-    let baseline = append_alone(system, plan).await?;
+    let before = append_before(system, plan).await?;
     let mut subscribers = system.subscribe_idly(plan.sizes.journals).await.context("subscribe")?;
     let sample = append(system, plan, "watched").await?;
     ensure!(subscribers.try_join_next().is_none(), "a subscriber got an event or an error");
     subscribers.shutdown().await;
-    Ok(Sample { baseline, ..sample })
+    Ok(Sample { baseline: baseline(system, plan, before).await?, ..sample })
 }
 
 /// The first pass brings the cluster to the state in which it flushes and compacts.
-async fn append_alone(system: &Arc<dyn System>, plan: &Plan) -> Result<Option<Flow>> {
+async fn append_before(system: &Arc<dyn System>, plan: &Plan) -> Result<Option<Flow>> {
     append(system, plan, "warm-up").await?;
-    Ok(append(system, plan, "alone").await?.writes)
+    Ok(append(system, plan, "before").await?.writes)
+}
+
+/// The writers alone. Its rate is the mean of a pass before and one after, because a growing store slows them down.
+async fn baseline(system: &Arc<dyn System>, plan: &Plan, before: Option<Flow>) -> Result<Option<Flow>> {
+    let mean = |(before, after): (Flow, Flow)| Flow {
+        events_per_second: before.events_per_second.midpoint(after.events_per_second),
+        ..before
+    };
+    Ok(before.zip(append(system, plan, "after").await?.writes).map(mean))
 }
 
 async fn append(system: &Arc<dyn System>, plan: &Plan, prefix: &str) -> Result<Sample> {

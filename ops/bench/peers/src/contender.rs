@@ -125,6 +125,11 @@ pub trait System: Send + Sync {
         bail!(NOT_MEASURED)
     }
 
+    /// Deletes that group.
+    async fn delete_group(&self) -> Result<()> {
+        bail!(NOT_MEASURED)
+    }
+
     /// Joins that group.
     async fn group_member(&self) -> Result<Box<dyn GroupMember>> {
         bail!(NOT_MEASURED)

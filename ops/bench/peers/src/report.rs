@@ -81,7 +81,7 @@ pub struct Sample {
     pub reads: Option<Flow>,
     /// The same reads, with the servers' files evicted from the page cache.
     pub cold_reads: Option<Flow>,
-    /// Writes of the same load on an empty cluster, or before the node was killed.
+    /// Writes of the same load on an empty cluster, before the node was killed, or without consumers.
     pub baseline: Option<Flow>,
     /// Resource usage.
     pub usage: Option<Usage>,

@@ -291,6 +291,10 @@ impl System for Cluster {
         Ok(())
     }
 
+    async fn delete_group(&self) -> Result<()> {
+        Ok(self.client()?.group(GROUP).delete().await?)
+    }
+
     async fn group_member(&self) -> Result<Box<dyn GroupMember>> {
         Ok(Box::new(self.client()?.consume(GROUP).start().await?))
     }
