@@ -12,9 +12,10 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::time::Instant;
 
 use super::usage::Usage;
-use super::{Journals, Progress, catch_up, stored_events};
+use super::{Progress, catch_up, stored_events};
 use crate::access::Visible;
 use crate::consume::unacknowledged::Unacknowledged;
+use crate::core::journal_pages::JournalPages;
 use crate::core::{Core, Shard};
 use crate::error::rpc_error::RETRY_LATER;
 use crate::write::forwarding::Routing;
@@ -59,7 +60,7 @@ impl Prune {
     }
 
     pub(crate) async fn run(&self, core: &Core, progress: &Progress) -> Result<v1::Pruned, Failure> {
-        let (mut journals, mut deleted) = (Journals::new(core, &self.visible), Usage::default());
+        let (mut journals, mut deleted) = (JournalPages::new(core, &self.visible), Usage::default());
         let mut pruned = v1::Pruned { before_micros: self.before.0, ..v1::Pruned::default() };
         while let Some((shard, page)) = journals.next_page().await? {
             catch_up(core, Instant::now() + core.settings.request_deadline()).await?;

@@ -6,8 +6,9 @@ use cairn_machine::{JournalSummary, PersistenceId, ReplaySink, SequenceNumber, S
 use futures::{StreamExt, TryStreamExt};
 
 use super::usage::{ByName, Usage};
-use super::{Journals, Progress, stored_events};
+use super::{Progress, stored_events};
 use crate::access::Visible;
+use crate::core::journal_pages::JournalPages;
 use crate::core::{Core, Shard};
 
 /// Enough to fill the store's batches of small reads.
@@ -55,7 +56,7 @@ pub(crate) async fn scan(
     progress: &Progress,
 ) -> Result<v1::Stats, Failure> {
     let separator = if separator.is_empty() { "|" } else { separator };
-    let (mut journals, mut total, mut largest) = (Journals::new(core, visible), Tally::new(by), Vec::<v1::Usage>::new());
+    let (mut journals, mut total, mut largest) = (JournalPages::new(core, visible), Tally::new(by), Vec::<v1::Usage>::new());
     while let Some((shard, page)) = journals.next_page().await? {
         let tallies = futures::stream::iter(page).map(|journal| tally(core, shard, visible, journal, by, progress));
         let mut tallies = tallies.buffered(JOURNALS_IN_FLIGHT);

@@ -16,9 +16,9 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::access::Visible;
+use crate::core::journal_pages::JournalPages;
 use crate::core::{Core, Shard};
 use crate::data_dir::old_files;
-use crate::maintenance::Journals;
 
 /// A replica must catch up, or at least make progress, within this time.
 const CATCH_UP_STALL_MAX: Duration = Duration::from_secs(30);
@@ -107,7 +107,7 @@ impl Worker {
 
     async fn list_deleted_events(&self, remains: &mut PurgeResponse) -> Result<(), Failure> {
         let all = Visible::all_with("");
-        let mut journals = Journals::new(&self.core, &all);
+        let mut journals = JournalPages::new(&self.core, &all);
         while let Some((_, page)) = journals.next_page().await? {
             for journal in page.into_iter().filter(|journal| journal.head.deleted_to > journal.head.removed_to) {
                 remains.journals_with_deleted_events += 1;

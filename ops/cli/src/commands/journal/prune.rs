@@ -46,7 +46,7 @@ fn prefix(text: &str) -> Result<String, &'static str> {
     if text.is_empty() { Err("it is empty; for every journal, use --all") } else { Ok(text.to_owned()) }
 }
 
-/// Milliseconds. Whoever means six months by `6m` must not lose everything older than six minutes.
+/// Milliseconds. `6m` may mean six months, and taking it for minutes would delete nearly everything.
 fn age(text: &str) -> Result<u64, &'static str> {
     if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit.eq_ignore_ascii_case("m")) {
         return Err("the unit `m` is ambiguous; write `min`, or days such as 180d");
