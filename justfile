@@ -70,5 +70,6 @@ slow: compat migrations jvm-versions (fuzz "60")
     cargo simulate run --seeds 200
     cargo simulate run --seeds 50 --backup
     cargo simulate run --seeds 100 --groups
+    cargo simulate run --seeds 100 --repairs
     cargo simulate run --seeds 100 --discovery
     cargo simulate harness

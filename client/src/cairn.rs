@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_machine::{Beginning, PersistenceId, Position, ShardId, WriteReply};
+use cairn_machine::{Beginning, PersistenceId, Position, ShardId, WriteReply, check_size};
 use futures::future::BoxFuture;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -159,7 +159,7 @@ impl Cairn {
         Cluster::new(self.client.clone())
     }
 
-    /// Returns a handle for counting and pruning the events of many journals.
+    /// Returns a handle for counting, pruning and repairing events, and for the audit trail.
     #[must_use]
     pub fn maintenance(&self) -> Maintenance {
         Maintenance::new(self.client.clone())
@@ -229,6 +229,7 @@ pub struct Builder {
     seed: Option<u64>,
     may_members_change: bool,
     token: TokenOptions,
+    reason: Option<String>,
 }
 
 impl Default for Builder {
@@ -243,6 +244,7 @@ impl Default for Builder {
             seed: None,
             may_members_change: true,
             token: TokenOptions::default(),
+            reason: None,
         }
     }
 }
@@ -307,6 +309,13 @@ impl Builder {
     #[must_use]
     pub fn allow_plaintext_token(mut self) -> Self {
         self.token.allows_plaintext = true;
+        self
+    }
+
+    /// Sets the reason that the audit trail stores for this client's administrative calls. At most 1024 bytes.
+    #[must_use]
+    pub fn reason(mut self, reason: impl Into<String>) -> Self {
+        self.reason = Some(reason.into());
         self
     }
 
@@ -382,6 +391,7 @@ impl Builder {
         }
         self.endpoints.iter().try_for_each(|endpoint| check_address("endpoint", endpoint))?;
         let token = self.token.open(self.tls.is_some())?;
+        check_size("bytes of a reason", self.reason.as_ref().map_or(0, String::len), cairn_api::REASON_BYTES_MAX)?;
         if self.attempt_timeout.is_zero() {
             return Err(Error::Invalid { message: "attempt_timeout: must be above zero".to_owned() });
         }
@@ -391,8 +401,8 @@ impl Builder {
         };
         // OS entropy is the production default. Callers that need reproducible runs pass a seed.
         let seed = self.seed.unwrap_or_else(|| rand::make_rng::<StdRng>().next_u64());
-        let router =
-            Router::new(self.endpoints, connector, self.attempt_timeout, seed, self.may_members_change).with_token(token);
+        let router = Router::new(self.endpoints, connector, self.attempt_timeout, seed, self.may_members_change)
+            .with_headers(token, self.reason.as_deref());
         let admission = Admission::new(self.in_flight_bytes_max.max(IN_FLIGHT_BYTES_MAX_FLOOR));
         Ok(Cairn { client: Client::new(router, admission, self.deadline) })
     }

@@ -1,22 +1,26 @@
-//! The `Maintenance` service: scans of many journals. `cairn journal stats` and `cairn journal prune` are built on it.
+//! The `Maintenance` service: scans of many journals, repairs and the audit trail. The commands of `cairn` are built on it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::v1::maintenance_client::MaintenanceClient;
 use cairn_api::v1::{self, ScanProgress};
-use tonic::{Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 use crate::client::Client;
 use crate::error::Error;
 use crate::routing::router::{Effect, Target};
 use crate::stream::idle_timeout::next_with_idle_timeout;
 use crate::transport::attempt::{Failed, classify_new_call};
+use crate::transport::connector::RpcChannel;
 use crate::transport::node_channels::Node;
+
+type Service = MaintenanceClient<RpcChannel>;
 
 /// A node reports progress twice a second.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A handle for scans of many journals. Returned by [`Cairn::maintenance`](crate::Cairn::maintenance).
+/// A handle for scans of many journals, repairs and the audit trail. Returned by [`Cairn::maintenance`](crate::Cairn::maintenance).
 ///
 /// The client's deadline applies to the start of a scan, which may then take any time. Dropping the future stops it. Nodes of release
 /// 0.2.0 and a [`MemoryCairn`](crate::memory::MemoryCairn) refuse it with [`Error::Invalid`].
@@ -62,17 +66,90 @@ impl Maintenance {
         })
     }
 
-    async fn open<Message, Opened: Future<Output = Result<Response<Streaming<Message>>, Status>>>(
+    /// Returns one event, even if it is skipped, or what it was before it was replaced.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NotFound`] if the event or its original is not stored.
+    pub async fn inspect(&self, request: v1::InspectRequest) -> Result<v1::InspectResponse, Error> {
+        self.unary(Effect::Read, request, |mut service, request| async move { service.inspect(request).await }).await
+    }
+
+    /// Replaces or skips one event. It takes effect at most once.
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::NotFound`] if the event is not stored.
+    /// - [`Error::Unsafe`] if its payload is not the expected one, or the journal was repaired during the call.
+    pub async fn repair(&self, request: v1::RepairRequest) -> Result<v1::RepairResponse, Error> {
+        let send = |mut service: Service, request| async move { service.repair(request).await };
+        let planned = self.unary(Effect::Read, v1::RepairRequest { dry_run: true, ..request.clone() }, send).await?;
+        if request.dry_run || !planned.changed {
+            return Ok(planned);
+        }
+        let done = self.unary(Effect::Command, v1::RepairRequest { revisions: Some(planned.revisions), ..request }, send).await?;
+        // The response to a retry shows no change.
+        Ok(if done.changed { done } else { planned })
+    }
+
+    /// Undoes a logical deletion. It takes effect at most once.
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::NotFound`] if the journal has never had an event.
+    /// - [`Error::Unsafe`] if the journal was repaired during the call.
+    pub async fn undelete(&self, request: v1::UndeleteRequest) -> Result<v1::UndeleteResponse, Error> {
+        let send = |mut service: Service, request| async move { service.undelete(request).await };
+        let planned = self.unary(Effect::Read, v1::UndeleteRequest { dry_run: true, ..request.clone() }, send).await?;
+        if request.dry_run || planned.to == 0 {
+            return Ok(planned);
+        }
+        let done =
+            self.unary(Effect::Command, v1::UndeleteRequest { revisions: Some(planned.revisions), ..request }, send).await?;
+        Ok(if done.to == 0 && done.removed_to == planned.removed_to { planned } else { done })
+    }
+
+    /// Adds a deletion that an operator is about to make to the audit trail. Returns whether the entry is known to be stored.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Denied`] if the caller may not delete from the journal.
+    pub async fn record_deletion(&self, request: v1::RecordDeletionRequest) -> Result<bool, Error> {
+        // No journal changes, so a failure must not be reported as an unknown outcome.
+        let recorded =
+            self.unary(Effect::Read, request, |mut service, request| async move { service.record_deletion(request).await });
+        Ok(recorded.await?.stored)
+    }
+
+    /// Returns a page of the audit trail, newest first.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Denied`] without the role `admin`.
+    pub async fn audit_trail(&self, request: v1::ListAuditRequest) -> Result<v1::ListAuditResponse, Error> {
+        self.unary(Effect::Read, request, |mut service, request| async move { service.list_audit(request).await }).await
+    }
+
+    async fn unary<Message: Clone, T, Sent: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        effect: Effect,
+        message: Message,
+        send: impl Fn(Service, Request<Message>) -> Sent,
+    ) -> Result<T, Error> {
+        Ok(self.open(effect, |node| send(node.maintenance(), node.unary_request(message.clone()))).await?.0)
+    }
+
+    async fn open<T, Opened: Future<Output = Result<Response<T>, Status>>>(
         &self,
         effect: Effect,
         open: impl Fn(Arc<Node>) -> Opened,
-    ) -> Result<(Streaming<Message>, Arc<Node>), Error> {
+    ) -> Result<(T, Arc<Node>), Error> {
         let attempt = |node: Arc<Node>| {
             let opened = open(Arc::clone(&node));
             async move {
                 match opened.await {
                     Ok(messages) => Ok((messages.into_inner(), node)),
-                    Err(status) => Err(classify_new_call(&node, status, "statistics or pruning").await),
+                    Err(status) => Err(classify_new_call(&node, status, "statistics, pruning, repairs or audit trail").await),
                 }
             }
         };

@@ -24,6 +24,6 @@ pub use console_key::CONSOLE_KEY_FILE;
 pub(crate) use console_key::ConsoleKey;
 pub(crate) use gate::{Gate, check_file, is_open_to_anyone};
 pub(crate) use layer::AccessLayer;
-pub(crate) use policy::Access;
 pub use policy::token_hash;
+pub(crate) use policy::{Access, sha256_hex};
 pub(crate) use recheck::Rechecked;

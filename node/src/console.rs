@@ -8,6 +8,7 @@
 
 mod address;
 mod assets;
+mod audit;
 mod browse;
 mod cluster;
 mod consumers;
@@ -72,10 +73,11 @@ enum Page {
     Tags,
     Consumers,
     Storage,
+    Audit,
 }
 
 /// All at the top level, so that links are relative and work under any prefix of a proxy.
-const PAGES: [(&str, Page); 9] = [
+const PAGES: [(&str, Page); 10] = [
     ("/", Page::Cluster),
     ("/journals", Page::Journals),
     ("/journal", Page::Journal),
@@ -85,6 +87,7 @@ const PAGES: [(&str, Page); 9] = [
     ("/tags", Page::Tags),
     ("/consumers", Page::Consumers),
     ("/storage", Page::Storage),
+    ("/audit", Page::Audit),
 ];
 
 /// Closes the connection of a request.
@@ -181,6 +184,7 @@ async fn serve(console: Arc<Console>, page: Page, request: Request) -> Response 
             // It waits for peers too.
             Page::Consumers => consumers::page(&visit).await,
             Page::Storage => storage::page(&console.scans, &visit).await,
+            Page::Audit => console.with_permit(audit::page(&visit)).await,
         }
     };
     let late = || Failure::new(Reason::Unavailable, "the node could not read this page in time; try again, or try another node");
@@ -249,6 +253,7 @@ impl Console {
                     Page::Tags => "tags",
                     Page::Consumers => "consumers",
                     Page::Storage => "storage",
+                    Page::Audit => "audit",
                     _ => "journals",
                 },
                 node_id: Some(core.identity.node_id.0),
@@ -311,7 +316,7 @@ fn failed(visit: &Visit, page: Page, failure: &Failure) -> Response {
         _ => (StatusCode::SERVICE_UNAVAILABLE, "Not available"),
     };
     let readable = journals::Readable::of(visit);
-    let may_search = !matches!(page, Page::Cluster | Page::Tags | Page::Consumers | Page::Storage)
+    let may_search = !matches!(page, Page::Cluster | Page::Tags | Page::Consumers | Page::Storage | Page::Audit)
         && readable.as_ref().is_none_or(|it| !it.prefixes.is_empty());
     let is_search_useful = may_search && status.is_client_error();
     let page = ProblemPage {

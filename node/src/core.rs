@@ -1,5 +1,6 @@
 //! State shared by all services of a node: its shards and limits, and the path by which reads reach a shard.
 
+pub(crate) mod audit;
 pub(crate) mod components;
 pub(crate) mod coordinators;
 pub(crate) mod dispatch;

@@ -1,9 +1,10 @@
-//! Scans of many journals for operators: [`stats`] and [`prune`].
+//! What operators do to stored events: [`repair`] of one journal, and the scans [`stats`] and [`prune`].
 //!
-//! They use the reads of a recovery, a page at a time. So they hold no lock or view that could delay a write, and their memory does
+//! The scans use the reads of a recovery, a page at a time. So they hold no lock or view that could delay a write, and their memory does
 //! not depend on the number of journals.
 
 pub(crate) mod prune;
+pub(crate) mod repair;
 pub(crate) mod stats;
 mod usage;
 
@@ -46,5 +47,13 @@ pub(crate) async fn catch_up(core: &Core, deadline: Instant) -> Result<(), Failu
 /// A page of the stored events that a journal had when it was listed. It skips those that were permanently deleted since.
 fn stored_events(journal: &JournalSummary, from: SequenceNumber) -> Replay {
     let to = journal.head.highest;
-    Replay { from, to, events_max: PAGE_EVENTS, bytes_max: PAGE_BYTES, include_deleted: true, captured: None }
+    Replay {
+        from,
+        to,
+        events_max: PAGE_EVENTS,
+        bytes_max: PAGE_BYTES,
+        include_deleted: true,
+        include_skipped: true,
+        ..Replay::ALL
+    }
 }

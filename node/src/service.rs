@@ -5,15 +5,17 @@
 
 use std::time::Duration;
 
-use cairn_api::OPEN_TIMEOUT_METADATA;
-use cairn_api::v1::Failure;
+use bytes::Bytes;
+use cairn_api::v1::{Failure, Reason};
+use cairn_api::{OPEN_TIMEOUT_METADATA, REASON_BYTES_MAX, REASON_METADATA};
 use cairn_machine::{Command, Invalid, PersistenceId};
 use tokio::time::Instant;
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 use tonic::{Code, Request, Response, Status};
 
 use crate::access::{Access, Caller};
 use crate::core::Core;
+use crate::core::audit::Author;
 use crate::limits::memory::{ResponseStream, framed_response};
 use crate::write::forwarding::Routing;
 use crate::write::outcome::Outcome;
@@ -36,6 +38,16 @@ fn caller<T>(core: &Core, request: &Request<T>) -> Caller {
         return Caller::unrestricted();
     }
     request.extensions().get::<Caller>().expect("every call has passed the access layer").clone()
+}
+
+/// The caller of an RPC, as the audit trail names it.
+fn author<T>(core: &Core, request: &Request<T>) -> Result<Author, Failure> {
+    let reason = request.metadata().get_bin(REASON_METADATA).map_or(Ok(Bytes::new()), BinaryMetadataValue::to_bytes);
+    let reason =
+        reason.ok().filter(|reason| reason.len() <= REASON_BYTES_MAX).and_then(|reason| String::from_utf8(reason.into()).ok());
+    let invalid = || format!("metadata {REASON_METADATA}: must be at most {REASON_BYTES_MAX} bytes of UTF-8");
+    let reason = reason.ok_or_else(|| Failure::new(Reason::Invalid, invalid()))?;
+    Ok(Author { principal: caller(core, request).grants()?.name().unwrap_or_default().to_owned(), reason })
 }
 
 /// Counts an RPC and converts its result to a gRPC response.

@@ -250,6 +250,8 @@ bugs! {
         "A group's record is stored with the positions that were read as its progress.",
     AssignmentKeepsEpoch "assignment-keeps-epoch" ["G4"]
         "Slices move between a group's members within one assignment epoch.",
+    StaleRepairCache "stale-repair-cache" ["repairs"]
+        "A node caches the first repair that it reads of an event, and misses the later ones.",
 }
 
 impl Bug {
@@ -266,6 +268,11 @@ impl Bug {
     /// Whether only a consumer group shows the bug.
     pub fn needs_groups(self) -> bool {
         ["G1", "G2", "G3", "G4", "G5"].into_iter().any(|property| self.is_caught_by(property))
+    }
+
+    /// Whether only a repaired event shows the bug.
+    pub fn needs_repairs(self) -> bool {
+        self.is_caught_by("repairs")
     }
 
     /// Whether only bootstrap or self-repair shows the bug.
@@ -367,6 +374,14 @@ mod tests {
             let is_caught = |seed| violation(seed, Some(bug)).is_some_and(|violation| bug.is_caught_by(violation.property));
             assert!((1..=10).any(is_caught), "{}", bug.name());
         }
+    }
+
+    #[test]
+    fn run_with_repairs_passes_and_a_stale_cache_is_caught() {
+        let violation = |seed, bug| crate::simulator::report_of(Plan { bug, repairs: true, ..Plan::generate(seed) }).violation;
+        assert_eq!(violation(1, None), None);
+        let is_caught = |seed| violation(seed, Some(Bug::StaleRepairCache)).is_some_and(|found| found.property == "repairs");
+        assert!((1..=5).any(is_caught));
     }
 
     #[test]

@@ -40,6 +40,10 @@ pub(crate) struct Shape {
     #[arg(long, conflicts_with_all = ["backup", "groups", "scenario"])]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub discovery: bool,
+    /// Repair, undelete and purge events, instead of the usual workload
+    #[arg(long, conflicts_with_all = ["backup", "groups", "discovery"])]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repairs: bool,
     /// Inject this bug
     #[arg(long, hide = true)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -60,7 +64,8 @@ impl Job {
             _ => (self.shape.backup, self.shape.discovery),
         };
         let groups = self.shape.groups || (!discovery && bug.is_some_and(Bug::needs_groups));
-        let plan = Plan { backup, groups, discovery, bug, ..plan };
+        let repairs = self.shape.repairs || (!(backup || groups || discovery) && bug.is_some_and(Bug::needs_repairs));
+        let plan = Plan { backup, groups, repairs, discovery, bug, ..plan };
         let Some(name) = &self.shape.scenario else { return Ok(plan) };
         let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name).with_context(|| {
             let names: Vec<_> = SCENARIOS.iter().map(|scenario| format!("  {}: {}", scenario.name, scenario.steps)).collect();
@@ -85,7 +90,8 @@ impl Job {
         let backup = if self.shape.backup { " --backup" } else { "" };
         let groups = if self.shape.groups { " --groups" } else { "" };
         let discovery = if self.shape.discovery { " --discovery" } else { "" };
-        format!("cargo simulate replay --seed {}{nodes}{scenario}{backup}{groups}{discovery}{bug}", self.seed)
+        let repairs = if self.shape.repairs { " --repairs" } else { "" };
+        format!("cargo simulate replay --seed {}{nodes}{scenario}{backup}{groups}{discovery}{repairs}{bug}", self.seed)
     }
 }
 

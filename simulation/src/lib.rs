@@ -31,6 +31,7 @@ mod machine;
 mod network;
 mod panics;
 mod plan;
+mod repairs;
 mod replicas;
 mod rng;
 mod scenarios;

@@ -92,6 +92,9 @@ pub struct Plan {
     /// Whether consumer groups run, with members that fail, stall and die.
     #[serde(default)]
     pub groups: bool,
+    /// Whether the clients repair, undelete and purge, instead of running the usual workload.
+    #[serde(default)]
+    pub repairs: bool,
     /// Whether the nodes bootstrap from a peer list and repair themselves. The run then adds faults during bootstrap, wiped disks
     /// and corrupt files, and drops the faults that need an operator.
     pub discovery: bool,
@@ -172,6 +175,7 @@ impl Plan {
             load,
             backup: false,
             groups: false,
+            repairs: false,
             discovery: false,
             outdated: None,
             bug: None,

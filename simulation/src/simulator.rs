@@ -57,7 +57,7 @@ use members::Membership;
 use operator::Operator;
 use user_clients::UserClients;
 
-pub(crate) use user_clients::{ClientResult, UserTest};
+pub(crate) use user_clients::{ClientResult, UserClosure, UserTest};
 
 /// Capacity of a socket, in messages. turmoil's default is too small for HTTP/2.
 const TCP_CAPACITY: usize = 65_536;
@@ -100,7 +100,7 @@ pub struct Violation {
     /// - J1 to J15 (journals), S1 to S7 (snapshots), F1 to F3 (forwarding), R1 to R18 (Raft and replicas), L1 to L3
     ///   (liveness), B1 to B6 (backups), G1 to G5 (consumer groups), D1 to D4 (discovery), I1 and I2 (identity), T1 and T2
     ///   (times), or H1 (a vacuous run).
-    /// - `refusals`, `positions`, `follows` or `freshness`.
+    /// - `refusals`, `positions`, `follows`, `freshness` or `repairs`.
     /// - `giving up`, if a node exited without cause.
     /// - `the workload`, if a user's closure failed.
     /// - `panic`.
@@ -123,7 +123,8 @@ static RUN_LOCK: Mutex<()> = Mutex::new(());
 /// # Panics
 /// If the thread cannot be spawned, or a tick never ends.
 pub fn run(plan: Plan, detail: Detail) -> Result<Report, NotDeterministic> {
-    run_with(if plan.discovery { plan.for_discovery() } else { plan }, detail, UserTest::default())
+    let clients = if plan.repairs { crate::repairs::clients(&plan) } else { UserTest::default() };
+    run_with(if plan.discovery { plan.for_discovery() } else { plan }, detail, clients)
 }
 
 #[cfg(test)]

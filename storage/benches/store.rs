@@ -9,7 +9,7 @@ mod sample;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_machine::{Batch, ReplaySink, SequenceNumber, ShardId, StoredEvent, StoredWrite};
+use cairn_machine::{Batch, ReplaySink, ShardId, StoredEvent, StoredWrite};
 use cairn_storage::blocking::{Blocking, InlineBlocking, ThreadBlocking};
 use cairn_storage::store::Replay;
 use cairn_storage::{Engine, EntryId, FjallEngine, FjallSettings, MemoryDisk, MemoryEngine, ShardStore, StoreSettings};
@@ -102,14 +102,7 @@ impl Shard {
     /// Replays a journal page by page and returns its event count.
     async fn replay(&self, journal: u64) -> u64 {
         let persistence_id = persistence_id(journal);
-        let mut replay = Replay {
-            from: SequenceNumber(1),
-            to: SequenceNumber::MAX,
-            events_max: PAGE_EVENTS_MAX,
-            bytes_max: PAGE_BYTES_TARGET,
-            include_deleted: false,
-            captured: None,
-        };
+        let mut replay = Replay { events_max: PAGE_EVENTS_MAX, bytes_max: PAGE_BYTES_TARGET, ..Replay::ALL };
         let mut found = 0;
         loop {
             let page = self.store.read_events_into(&persistence_id, replay, RawWrites::expecting).await.expect("it is read");

@@ -132,14 +132,19 @@ impl Checkpoint {
     }
 }
 
-/// Scans up to one frame of rows starting at `from`. Empty at the end, which is before the time index.
+/// Scans up to one frame of rows starting at `from`. Empty at the end. It skips the time index.
 ///
 /// Corruption does not fail the store. Otherwise one node's repair could stop its peers, over data that no client has requested.
 pub(crate) fn next_rows(view: &dyn KeyspaceView, from: &[u8]) -> Result<Vec<Row>, StoreError> {
-    view.scan(Scan::ascending(from, &Family::Beginning.end(), FRAME_ROWS_MAX, FRAME_BYTES_TARGET)).map_err(|error| match error {
-        EngineError::Corrupt { location, reason } => StoreError::corrupt(format!("{location}: {reason}")),
-        failure => failure.into(),
-    })
+    let scan = |from: &[u8], to: &[u8]| {
+        view.scan(Scan::ascending(from, to, FRAME_ROWS_MAX, FRAME_BYTES_TARGET)).map_err(|error| match error {
+            EngineError::Corrupt { location, reason } => StoreError::corrupt(format!("{location}: {reason}")),
+            failure => failure.into(),
+        })
+    };
+    let (skipped_from, skipped_to) = (Family::Time.start(), Family::Time.end());
+    let rows = if from < &skipped_from[..] { scan(from, &skipped_from)? } else { Vec::new() };
+    if rows.is_empty() { scan(from.max(&skipped_to[..]), &Family::Audit.end()) } else { Ok(rows) }
 }
 
 fn next_frame(

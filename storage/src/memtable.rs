@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use cairn_machine::{
-    Batch, Beginning, Command, DecodeError, Head, JournalId, PersistenceId, Position, SaveId, SequenceNumber, SnapshotRecord,
-    StoredWrite, TaggedEvent,
+    AuditEntry, AuditKey, Batch, Beginning, Command, DecodeError, Head, JournalId, PersistenceId, Position, Repair, SaveId,
+    SequenceNumber, SnapshotRecord, StoredWrite, TaggedEvent,
 };
 use indexmap::IndexMap;
 
@@ -77,6 +77,8 @@ pub(crate) struct Memtable {
     pub(crate) snapshot_chunks: BTreeMap<(JournalId, SaveId, u32), Bytes>,
     /// Saves whose earlier chunks are deleted, with the chunk count. Any chunks in `snapshot_chunks` were written later.
     pub(crate) dropped_saves: BTreeMap<(JournalId, SaveId), u32>,
+    pub(crate) repairs: BTreeMap<(JournalId, SequenceNumber), Repair>,
+    pub(crate) audit_trail: BTreeMap<AuditKey, AuditEntry>,
     /// Permanent deletions, by journal.
     pub(crate) removals: BTreeMap<JournalId, Removal>,
     /// The total sequence numbers that these removals cover.
@@ -99,6 +101,8 @@ impl Memtable {
             snapshots: BTreeMap::new(),
             snapshot_chunks: BTreeMap::new(),
             dropped_saves: BTreeMap::new(),
+            repairs: BTreeMap::new(),
+            audit_trail: BTreeMap::new(),
             removals: BTreeMap::new(),
             numbers_removed: 0,
             bytes: 0,
@@ -231,6 +235,16 @@ impl Memtable {
         }
         let dropped = self.dropped_saves.entry((journal, save_id)).or_default();
         *dropped = chunks.max(*dropped);
+    }
+
+    pub(crate) fn put_repair(&mut self, journal: JournalId, repair: Repair) {
+        self.bytes += 2 * ROW_BYTES;
+        self.repairs.insert((journal, repair.sequence_number), repair);
+    }
+
+    pub(crate) fn put_audit_entry(&mut self, entry: AuditEntry) {
+        self.bytes += ROW_BYTES;
+        self.audit_trail.insert(entry.key(), entry);
     }
 
     /// Whether flushing it makes earlier rows reclaimable.

@@ -60,8 +60,8 @@ pub use error::StoreError;
 pub use flush::FlushTotals;
 pub use generations::Generation;
 pub use read::{
-    BeginningsPage, JournalsPage, PositionedEvent, PositionedEvents, PositionsPage, PositionsRead, Replay, ReplayPage,
-    SnapshotsPage, Watermarks,
+    BeginningsPage, JournalsPage, PositionedEvent, PositionedEvents, PositionsPage, PositionsRead, RepairedWrite, Replay,
+    ReplayPage, SnapshotsPage, Watermarks,
 };
 pub use replacement::{ApplyPause, Replacement};
 pub use subscribers::Subscription;
@@ -73,6 +73,7 @@ pub use settings::StoreSettings;
 pub(crate) use flush::sorted_run::chunk_rows;
 pub(crate) use generations::{drop_other_generations, make_current, read_meta};
 pub(crate) use purge::redacted;
+pub(crate) use read::repairs::read_repairs;
 pub(crate) use time_index::TimeIndex;
 
 /// A membership change as the Raft layer encodes it. The store treats it as opaque bytes.

@@ -78,6 +78,12 @@ pub const STATUS_OF_METADATA: &str = "cairn-status-of";
 /// it does not limit how long the stream lasts.
 pub const OPEN_TIMEOUT_METADATA: &str = "cairn-open-timeout";
 
+/// The binary gRPC metadata key of the reason that the audit trail stores for a call.
+pub const REASON_METADATA: &str = "cairn-reason-bin";
+
+/// The maximum length of that reason, in UTF-8 bytes.
+pub const REASON_BYTES_MAX: usize = 1024;
+
 /// The schema as an encoded `google.protobuf.FileDescriptorSet`, with comments, for server reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 

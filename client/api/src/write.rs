@@ -91,7 +91,8 @@ impl WriteDecoder {
     pub fn decode_import(&mut self, wire: v1::ImportRequest) -> Result<Write, Invalid> {
         let origins = wire.origins.into_iter().map(Origin::try_from).collect::<Result<Vec<_>, _>>()?;
         let deleted_to = sequence_number("deleted_to", wire.deleted_to)?;
-        let marks = DeleteMarks { deleted_to, removed_to: sequence_number("removed_to", wire.removed_to)? };
+        let (removed_to, skipped) = (sequence_number("removed_to", wire.removed_to)?, sequence_number("skipped", wire.skipped)?);
+        let marks = DeleteMarks { deleted_to, removed_to, skipped };
         let marks = (marks != DeleteMarks::default()).then(|| Box::new(marks));
         let origins = (marks.is_none() || !origins.is_empty()).then_some(&origins[..]);
         Ok(Write { marks, ..self.decode_with(wire.write.unwrap_or_default(), origins)? })

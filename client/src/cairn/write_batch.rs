@@ -133,8 +133,9 @@ async fn send(
             (_, [], marks) if marks == DeleteMarks::default() => request::Kind::Write(write),
             (_, origins, marks) => {
                 let origins = origins.iter().map(Into::into).collect();
-                let (deleted_to, removed_to) = (marks.deleted_to.to_wire(), marks.removed_to.to_wire());
-                request::Kind::Import(Box::new(ImportRequest { write: Some(write), origins, deleted_to, removed_to }))
+                let [deleted_to, removed_to, skipped] =
+                    [marks.deleted_to, marks.removed_to, marks.skipped].map(|to| to.to_wire());
+                request::Kind::Import(Box::new(ImportRequest { write: Some(write), origins, deleted_to, removed_to, skipped }))
             }
         };
         Request { request_id, kind: Some(kind) }

@@ -22,6 +22,7 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
+use tonic::metadata::BinaryMetadataValue;
 use uuid::Uuid;
 
 use crate::error::Error;
@@ -68,6 +69,7 @@ type Refreshing = Shared<oneshot::Receiver<()>>;
 pub(crate) struct Router {
     connector: Arc<dyn Connector>,
     token: Option<Arc<Token>>,
+    reason: Option<BinaryMetadataValue>,
     attempt_timeout: Duration,
     random: Mutex<StdRng>,
     map: Mutex<ShardMap>,
@@ -154,6 +156,7 @@ impl Router {
         Self {
             connector,
             token: None,
+            reason: None,
             attempt_timeout,
             random: Mutex::new(StdRng::seed_from_u64(seed)),
             map: Mutex::new(ShardMap::new(endpoints)),
@@ -169,8 +172,8 @@ impl Router {
         }
     }
 
-    pub(crate) fn with_token(self, token: Option<Token>) -> Self {
-        Self { token: token.map(Arc::new), ..self }
+    pub(crate) fn with_headers(self, token: Option<Token>, reason: Option<&str>) -> Self {
+        Self { token: token.map(Arc::new), reason: reason.map(|text| BinaryMetadataValue::from_bytes(text.as_bytes())), ..self }
     }
 
     /// Retries `attempt` until it succeeds, fails permanently or the deadline expires.
@@ -604,7 +607,7 @@ impl Router {
         let node = Node::new(
             &named,
             &self.connector,
-            &Headers { cluster, forward: false, token: self.token.clone() },
+            &Headers { cluster, forward: false, token: self.token.clone(), reason: self.reason.clone() },
             self.attempt_timeout,
             self.is_deposed(address),
         )

@@ -7,12 +7,12 @@ use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cairn_api::{CLUSTER_ID_METADATA, FORWARD_METADATA, SHARDS_METADATA};
+use cairn_api::{CLUSTER_ID_METADATA, FORWARD_METADATA, REASON_METADATA, SHARDS_METADATA};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tonic::metadata::AsciiMetadataValue;
+use tonic::metadata::{AsciiMetadataValue, BinaryMetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -70,12 +70,16 @@ pub(crate) struct Headers {
     /// Asks the node to relay commands to their leaders.
     pub(crate) forward: bool,
     pub(crate) token: Option<Arc<Token>>,
+    pub(crate) reason: Option<BinaryMetadataValue>,
 }
 
 impl Interceptor for Headers {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let Some(token) = &self.token {
             request.metadata_mut().insert("authorization", token.header());
+        }
+        if let Some(reason) = &self.reason {
+            request.metadata_mut().insert_bin(REASON_METADATA, reason.clone());
         }
         if self.forward {
             request.metadata_mut().insert(FORWARD_METADATA, AsciiMetadataValue::from_static("true"));

@@ -23,7 +23,7 @@ pub fn token_hash(token: impl AsRef<[u8]>) -> String {
     format!("{HASH_PREFIX}{}", sha256_hex(token.as_ref()))
 }
 
-fn sha256_hex(bytes: &[u8]) -> String {
+pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
     let digits = digest.as_ref().iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
     digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
@@ -46,7 +46,9 @@ impl Access {
             Command::Write(_) | Command::Claim(_) => Self::Write,
             Command::SnapshotChunk(_) | Command::AbortUpload(_) | Command::SaveSnapshot(_) => Self::Write,
             Command::DeleteTo(_) | Command::DeleteSnapshot(_) | Command::DeleteSnapshots(_) => Self::Delete,
-            Command::PutRecord(_) => unreachable!("no request of a client is converted to it"),
+            Command::PutRecord(_) | Command::Revise(_) | Command::Audit(_) => {
+                unreachable!("no request of a client is converted to it")
+            }
         }
     }
 

@@ -10,11 +10,12 @@ use tokio::sync::mpsc;
 
 use super::assignment::MemberId;
 use super::dispatcher::{Batch, BatchId};
+use super::reader::reread;
 use crate::core::Core;
 use crate::core::coordinators::Batches;
 use crate::network::proto::{EncodedBatch, EncodedJournal};
 
-/// Events that have waited in the buffer for this long are checked for deletions before they are sent.
+/// Events that have waited in the buffer for this long are checked for deletions and repairs before they are sent.
 const STALE_AFTER: Duration = Duration::from_secs(1);
 
 /// What a coordinator sends to a member. The window bounds the batches.
@@ -58,13 +59,20 @@ impl Outbox {
     async fn without_deleted(&mut self, Batch { id, epoch, journals }: Batch) -> Result<EncodedBatch, Failure> {
         let (mut encoded, mut deleted, now) = (Vec::with_capacity(journals.len()), Vec::new(), tokio::time::Instant::now());
         for (index, journal) in journals.into_iter().enumerate() {
-            let mut hidden = 0;
+            let (mut hidden, mut repaired) = (0, None);
             if now >= journal.read_at + STALE_AFTER {
-                let deleted_to = self.core.shard_of(&journal.id).head(&journal.id).await?.deleted_to;
-                hidden = journal.events.partition_point(|(number, _)| *number <= deleted_to);
+                let head = self.core.shard_of(&journal.id).head(&journal.id).await?;
+                hidden = journal.events.partition_point(|(number, _)| *number <= head.deleted_to);
+                if journal.events.first().is_some_and(|(number, _)| *number <= head.repaired_to) {
+                    let numbers = Vec::from_iter(journal.events.iter().map(|(number, _)| *number));
+                    // The answer to the batch also covers the skipped events after the first visible one.
+                    let events = reread(&self.core, &journal.id, &numbers).await?;
+                    hidden = events.iter().take_while(|event| event.is_none()).count();
+                    repaired = Some(Vec::from_iter(events.into_iter().flatten()));
+                }
             }
             deleted.extend((hidden > 0).then_some((index, hidden)));
-            let events = Vec::from_iter(journal.events.into_iter().skip(hidden).map(|(_, event)| event));
+            let events = repaired.unwrap_or_else(|| journal.events.into_iter().skip(hidden).map(|(_, event)| event).collect());
             if !events.is_empty() {
                 self.core.metrics.replayed_events.inc_by(events.len() as u64);
                 encoded.push(EncodedJournal { persistence_id: journal.id.into(), events });

@@ -1,5 +1,6 @@
 //! A coordinator's reads from this node's replicas. Each returns whole atomic writes.
 
+use bytes::Bytes;
 use cairn_api::v1::{Failure, GroupSettings};
 use cairn_api::wire::stored_event;
 use cairn_machine::{PersistenceId, Position, SequenceNumber, StoredEvent};
@@ -63,7 +64,7 @@ impl Reader<'_> {
         let mut whole = Page { reached: after, ..Page::default() };
         loop {
             let PositionsPage { events: Page { events, deleted, .. }, next, is_at_end, is_cut } =
-                self.read::<Page>(shard, whole.reached, to, 1).await?;
+                self.read::<Page>(shard, whole.reached, to, 1, !whole.events.is_empty()).await?;
             let continues = |(id, first): &(PersistenceId, Event)| {
                 whole.events.last().is_some_and(|(last_id, last)| last_id == id && last.write_first == first.write_first)
             };
@@ -87,7 +88,7 @@ impl Reader<'_> {
 
     /// The number of events from `after` on, and the position that it covers.
     pub(super) async fn count(self, shard: &Shard, after: Position) -> Result<(u64, Position), Failure> {
-        let page = self.read::<Count>(shard, after, PositionsRead::ALL.to, COUNT_PAGE_FACTOR).await?;
+        let page = self.read::<Count>(shard, after, PositionsRead::ALL.to, COUNT_PAGE_FACTOR, false).await?;
         Ok((page.events.0, Position(page.next.0 - 1)))
     }
 
@@ -97,11 +98,19 @@ impl Reader<'_> {
         after: Position,
         to: Position,
         pages: usize,
+        continues_write: bool,
     ) -> Result<PositionsPage<Events>, Failure> {
         self.core.limits.read_budgets.follows.wait().await;
         let (events_max, bytes_max) = (pages * SHARD_PAGE_EVENTS_MAX, pages * SHARD_PAGE_BYTES_TARGET);
-        let read =
-            PositionsRead { from: Position(after.0 + 1), to, events_max, bytes_max, include_deleted: true, ..PositionsRead::ALL };
+        let read = PositionsRead {
+            from: Position(after.0 + 1),
+            to,
+            events_max,
+            bytes_max,
+            include_deleted: true,
+            continues_write,
+            ..PositionsRead::ALL
+        };
         let tag = Some(self.settings.tag.as_str()).filter(|tag| !tag.is_empty());
         let page = shard.store().read_matching_into(tag, &self.settings.persistence_id_prefix, read).await;
         let page: PositionsPage<Events> = page.map_err(|error| failure(&error))?;
@@ -117,7 +126,7 @@ impl Reader<'_> {
         positions: std::ops::RangeInclusive<Position>,
     ) -> Result<(Vec<Event>, Option<SequenceNumber>), Failure> {
         let (events_max, bytes_max) = (SHARD_PAGE_EVENTS_MAX, SHARD_PAGE_BYTES_TARGET);
-        let mut read = Replay { from, to: SequenceNumber::MAX, events_max, bytes_max, include_deleted: false, captured: None };
+        let mut read = Replay { from, events_max, bytes_max, ..Replay::ALL };
         let (tag, mut found) = (&self.settings.tag, Vec::<Event>::new());
         loop {
             self.core.limits.read_budgets.follows.wait().await;
@@ -129,7 +138,9 @@ impl Reader<'_> {
             let Some(next) = page.next.filter(|_| last.is_none_or(|last| last.position < *positions.end())) else {
                 return Ok((found, None));
             };
-            let Some(cut) = last.filter(|_| page.is_cut).map(|last| last.write_first) else { return Ok((found, Some(next))) };
+            let Some(cut) = last.filter(|_| page.cut_at.is_some()).map(|last| last.write_first) else {
+                return Ok((found, Some(next)));
+            };
             if cut > from {
                 found.retain(|event| event.write_first < cut);
                 return Ok((found, Some(cut)));
@@ -137,6 +148,24 @@ impl Reader<'_> {
             read.from = next;
         }
     }
+}
+
+/// Events of one id as they are now, each `None` if it is no longer visible. `numbers` is not empty, and in ascending order.
+pub(super) async fn reread(core: &Core, id: &PersistenceId, numbers: &[SequenceNumber]) -> Result<Vec<Option<Bytes>>, Failure> {
+    let (mut found, mut next) = (vec![None; numbers.len()], Some(numbers[0]));
+    // With a tag, most of the range may not be wanted.
+    while let Some(&from) = next.and_then(|next| numbers.get(numbers.partition_point(|number| *number < next))) {
+        let (to, events_max) = (numbers[numbers.len() - 1], numbers.len());
+        let read = Replay { from, to, events_max, bytes_max: SHARD_PAGE_BYTES_TARGET, ..Replay::ALL };
+        let page = core.shard_of(id).store().read_events(id, read).await.map_err(|error| failure(&error))?;
+        for stored in &page.events {
+            if let Ok(index) = numbers.binary_search(&stored.event.sequence_number) {
+                found[index] = Some(stored_event::encode(stored));
+            }
+        }
+        next = page.next;
+    }
+    Ok(found)
 }
 
 /// A description of damage may name a journal that a member may not read.

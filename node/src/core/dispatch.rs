@@ -3,13 +3,13 @@
 use std::collections::VecDeque;
 
 use cairn_api::readiness::NotReady;
-use cairn_api::v1::{Failure, Reason};
-use cairn_machine::{Command, Refusal, TooMany};
+use cairn_api::v1::{Failure, Reason, Retry};
+use cairn_machine::{Command, Refusal, Repair, Revision, TooMany};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::{Core, Shard};
-use crate::error::rpc_error::{self, RETRY_SOON};
+use crate::error::rpc_error::{self, RETRY_LATER, RETRY_SOON};
 use crate::limits::admission::Admitted;
 use crate::write::forwarding::Routing;
 use crate::write::outcome::Outcome;
@@ -69,12 +69,14 @@ impl Gate<'_> {
         let grows = match command {
             Command::Write(write) => !write.atomic_writes.is_empty(),
             Command::SnapshotChunk(_) | Command::SaveSnapshot(_) => true,
+            Command::Revise(revise) => matches!(revise.revision, Revision::Repair(Repair { content: Some(_), .. })),
             Command::Claim(_)
             | Command::AbortUpload(_)
             | Command::DeleteTo(_)
             | Command::DeleteSnapshot(_)
             | Command::DeleteSnapshots(_)
-            | Command::PutRecord(_) => false,
+            | Command::PutRecord(_)
+            | Command::Audit(_) => false,
         };
         if grows && let Some(failure) = &self.no_space {
             return Err(failure.clone());
@@ -118,6 +120,21 @@ impl Core {
         };
         let outcome = tokio::time::timeout_at(deadline, outcome).await;
         outcome.map_err(|_| Failure::unknown("the command timed out waiting for its reply"))??.try_into()
+    }
+
+    /// Runs a command that is safe to repeat on its shard's leader, and retries until the deadline.
+    pub(crate) async fn execute_with_retries<Response>(&self, command: Command, deadline: Instant) -> Result<Response, Failure>
+    where
+        Response: TryFrom<Outcome, Error = Failure>,
+    {
+        loop {
+            match self.execute(command.clone(), Routing::Forward, deadline).await {
+                Err(failure) if failure.retry() == Retry::Yes && Instant::now() + RETRY_LATER < deadline => {
+                    self.stopping.run_until_cancelled(tokio::time::sleep(RETRY_LATER)).await.ok_or(failure)?;
+                }
+                outcome => return outcome,
+            }
+        }
     }
 
     /// Proposes commands that arrived together on a stream. `term` is the term that a forwarding stream is bound to.

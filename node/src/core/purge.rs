@@ -28,6 +28,8 @@ const PURGES_MAX: usize = 16;
 pub(crate) struct Purges {
     known: Mutex<VecDeque<Purge>>,
     queued: Notify,
+    /// The latest ids that clients have sent to this node, for any member.
+    requested: Mutex<VecDeque<u64>>,
 }
 
 struct Purge {
@@ -64,6 +66,17 @@ impl Purges {
         known.push_back(Purge { id, progress: progress.clone(), installs: Vec::new() });
         self.queued.notify_one();
         Ok(progress)
+    }
+
+    /// Whether this is a client's first request to this node for a purge.
+    pub(crate) fn is_first_request(&self, id: u64) -> bool {
+        let mut requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_first = !requested.contains(&id);
+        if is_first {
+            requested.truncate(PURGES_MAX - 1);
+            requested.push_front(id);
+        }
+        is_first
     }
 
     /// Waits for the next purge to run, and returns its id.

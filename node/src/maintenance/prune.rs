@@ -4,7 +4,7 @@
 //! - A journal loses only whole atomic writes, all before its first event that must be kept.
 //! - Snapshots and consumer groups are read anew for each page of journals, after a read barrier.
 
-use cairn_api::v1::{self, Failure, Reason, Retry};
+use cairn_api::v1::{self, Failure, Reason};
 use cairn_machine::limits::PERSISTENCE_ID_BYTES_MAX;
 use cairn_machine::{Command, Criteria, DeleteTo, JournalSummary, SequenceNumber, Timestamp, WriterId, check_size};
 use cairn_storage::store::Replay;
@@ -15,10 +15,9 @@ use super::usage::Usage;
 use super::{Progress, catch_up, stored_events};
 use crate::access::Visible;
 use crate::consume::unacknowledged::Unacknowledged;
+use crate::core::audit::time_text;
 use crate::core::journal_pages::JournalPages;
 use crate::core::{Core, Shard};
-use crate::error::rpc_error::RETRY_LATER;
-use crate::write::forwarding::Routing;
 
 /// Enough for the deletions to share log entries.
 const JOURNALS_IN_FLIGHT: usize = 64;
@@ -59,6 +58,21 @@ impl Prune {
         Ok(Self { visible: Visible::all_with(&request.persistence_id_prefix), request, before })
     }
 
+    /// What it deletes, for the audit trail.
+    pub(crate) fn describe(&self) -> String {
+        let v1::PruneRequest { all_journals, ignore_snapshots, ignore_consumers, .. } = self.request;
+        let flags = [
+            (all_journals, ", all journals"),
+            (ignore_snapshots, ", ignoring snapshots"),
+            (ignore_consumers, ", ignoring consumers"),
+        ];
+        format!(
+            "events before {}{}",
+            time_text(self.before),
+            String::from_iter(flags.map(|(is_set, text)| if is_set { text } else { "" }))
+        )
+    }
+
     pub(crate) async fn run(&self, core: &Core, progress: &Progress) -> Result<v1::Pruned, Failure> {
         let (mut journals, mut deleted) = (JournalPages::new(core, &self.visible), Usage::default());
         let mut pruned = v1::Pruned { before_micros: self.before.0, ..v1::Pruned::default() };
@@ -88,7 +102,10 @@ impl Prune {
         let cut = self.find_cut(core, shard, &journal, groups, progress).await?;
         if cut.usage.events > 0 && !self.request.dry_run {
             let (persistence_id, writer) = (journal.persistence_id, WriterId::default());
-            delete(core, DeleteTo { persistence_id, to: cut.to, permanent: true, writer, epoch: None }).await?;
+            // Its bound is a number that was read, so it is safe to repeat.
+            let deletion = Command::DeleteTo(DeleteTo { persistence_id, to: cut.to, permanent: true, writer, epoch: None });
+            core.execute_with_retries::<v1::DeleteToResponse>(deletion, Instant::now() + core.settings.request_deadline())
+                .await?;
         }
         progress.add(1, 0);
         Ok(cut)
@@ -141,19 +158,6 @@ impl Prune {
             }
             let Some(next) = page.next else { return Ok(seen) };
             read = stored_events(journal, next);
-        }
-    }
-}
-
-/// Its bound is a number that was read, so it is safe to repeat.
-async fn delete(core: &Core, deletion: DeleteTo) -> Result<(), Failure> {
-    let deadline = Instant::now() + core.settings.request_deadline();
-    loop {
-        match core.execute::<v1::DeleteToResponse>(Command::DeleteTo(deletion.clone()), Routing::Forward, deadline).await {
-            Err(failure) if failure.retry() == Retry::Yes && Instant::now() + RETRY_LATER < deadline => {
-                tokio::time::sleep(RETRY_LATER).await;
-            }
-            outcome => return outcome.map(drop),
         }
     }
 }

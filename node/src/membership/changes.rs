@@ -28,6 +28,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::core::audit::{self, Author};
 use crate::core::{Core, Shard};
 use crate::error::rpc_error;
 use disk_check::check_free_space;
@@ -42,14 +43,31 @@ pub(crate) struct Changes {
     change_lock: Arc<Mutex<()>>,
 }
 
+/// A change as the audit trail records it.
+struct Entry {
+    author: Author,
+    action: &'static str,
+    detail: String,
+    leaving: Option<NodeId>,
+    /// The peer address of the node that replaces it.
+    successor: Option<String>,
+}
+
 impl Changes {
     pub(crate) fn new(core: Arc<Core>) -> Self {
         Self { core, change_lock: Arc::new(Mutex::new(())) }
     }
 
     /// Adds a joining node.
-    pub(crate) async fn add(&self, peer_address: String) -> Result<ChangeResponse, Failure> {
-        self.run_exclusive(move |core, mut steps| async move {
+    pub(crate) async fn add(&self, author: Author, peer_address: String) -> Result<ChangeResponse, Failure> {
+        let entry = Entry {
+            author,
+            action: "cluster add",
+            detail: format!("the node at {peer_address}"),
+            leaving: None,
+            successor: None,
+        };
+        self.run_audited(entry, move |core, mut steps| async move {
             let hello = probe_at(&core, &peer_address).await?;
             let node = check_joining_node(&core, &core.shards, &peer_address, hello, None).await?;
             unless_gone(&core, &node, add_voter(&core, &node, &mut steps)).await?;
@@ -59,8 +77,15 @@ impl Changes {
     }
 
     /// Removes a node.
-    pub(crate) async fn remove(&self, node_id: NodeId) -> Result<ChangeResponse, Failure> {
-        self.run_exclusive(move |core, mut steps| async move {
+    pub(crate) async fn remove(&self, author: Author, node_id: NodeId) -> Result<ChangeResponse, Failure> {
+        let entry = Entry {
+            author,
+            action: "cluster remove",
+            detail: format!("node {node_id}"),
+            leaving: Some(node_id),
+            successor: None,
+        };
+        self.run_audited(entry, move |core, mut steps| async move {
             refresh_members(&core, &core.shards).await?;
             if core.shards.iter().all(|shard| shard.group.status().members.get(node_id).is_none()) {
                 steps.record(format!("node {node_id} is not a member: nothing to do"));
@@ -88,15 +113,19 @@ impl Changes {
     }
 
     /// Replaces a node with a joining one.
-    pub(crate) async fn replace(&self, old: NodeId, peer_address: String) -> Result<ChangeResponse, Failure> {
-        self.run_exclusive(move |core, mut steps| async move {
-            let hello = probe_at(&core, &peer_address).await?;
-            let shards = shards_left(&core, old, &hello.node, &mut steps).await;
-            let node = check_joining_node(&core, &shards, &peer_address, hello, Some(old)).await?;
-            unless_gone(&core, &node, replace_member(&core, &shards, old, &node, &mut steps)).await?;
-            report_non_voters(&core, old, &mut steps).await;
-            Ok(steps.response())
-        })
+    pub(crate) async fn replace(&self, author: Author, old: NodeId, peer_address: String) -> Result<ChangeResponse, Failure> {
+        let detail = format!("node {old} by the node at {peer_address}");
+        self.run_audited(
+            Entry { author, action: "cluster replace", detail, leaving: Some(old), successor: Some(peer_address.clone()) },
+            move |core, mut steps| async move {
+                let hello = probe_at(&core, &peer_address).await?;
+                let shards = shards_left(&core, old, &hello.node, &mut steps).await;
+                let node = check_joining_node(&core, &shards, &peer_address, hello, Some(old)).await?;
+                unless_gone(&core, &node, replace_member(&core, &shards, old, &node, &mut steps)).await?;
+                report_non_voters(&core, old, &mut steps).await;
+                Ok(steps.response())
+            },
+        )
         .await
     }
 
@@ -134,6 +163,36 @@ impl Changes {
                 }
             }
             if stayed.is_empty() { Ok(steps.response()) } else { Err(steps.interrupted(Failure::unknown(stayed.join("; ")))) }
+        })
+        .await
+    }
+
+    /// Like [`Self::run_exclusive`], and records the change once it has ended. A node that has left can record nothing, so it records
+    /// the request.
+    async fn run_audited<F, Fut>(&self, entry: Entry, change: F) -> Result<ChangeResponse, Failure>
+    where
+        F: FnOnce(Arc<Core>, Steps) -> Fut,
+        Fut: Future<Output = Result<ChangeResponse, Failure>> + Send + 'static,
+    {
+        self.run_exclusive(move |core, steps| {
+            let (Entry { author, action, detail, leaving, successor }, change) =
+                (entry, Box::pin(change(Arc::clone(&core), steps)));
+            async move {
+                if leaving == Some(core.own.node_id) {
+                    let (detail, own_version) = (format!("{detail} (requested)"), core.shards[0].store().supported_version());
+                    match successor {
+                        // A rollback, which a stored entry would prevent.
+                        Some(address) if probe_at(&core, &address).await?.state_machine_version < own_version => {
+                            audit::log(&author.entry(&core, action, "", &detail));
+                        }
+                        _ => _ = author.record(&core, action, "", &detail).await,
+                    }
+                    return change.await;
+                }
+                let outcome = change.await;
+                author.record_outcome(&core, action, "", &detail, outcome.as_ref().err()).await;
+                outcome
+            }
         })
         .await
     }

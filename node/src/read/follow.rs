@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A subscription starts after a read barrier, so it sends nothing whose deletion was acknowledged before the request.
-//! - Events arrive in order and exactly once. Only deleted and filtered events are skipped. The same holds for the first
+//! - Events arrive in order and exactly once. Only deleted, skipped and filtered events are left out. The same holds for the first
 //!   positions of journals (`Beginning`), which are never skipped.
 //! - A message that ends inside an atomic write gives the position where the write continues, so that a client can detect that
 //!   the rest was deleted.
@@ -133,6 +133,7 @@ async fn journal_pages(
     mut followed_to: SequenceNumber,
     sink: &Sink<v1::FollowResponse>,
 ) -> Result<SequenceNumber, End> {
+    let mut continues_write = false;
     loop {
         core.limits.read_budgets.follows.wait().await;
         let _memory = sink.reserve(PAGE_MEMORY_BYTES).await?;
@@ -143,10 +144,13 @@ async fn journal_pages(
             events_max: PAGE_EVENTS_MAX,
             bytes_max,
             include_deleted: false,
+            include_skipped: false,
+            continues_write,
             // Each page reads the current state, so events deleted ahead of the subscriber are skipped without an error.
             captured: None,
         };
         let page = shard.store().read_events(persistence_id, read).await.map_err(|error| rpc_error::from_store_error(&error))?;
+        continues_write = page.cut_at.is_some();
         let reached = match page.next {
             Some(next) => SequenceNumber(next.0 - 1),
             // A subscriber that starts above the highest sequence number must not move back.
@@ -155,8 +159,7 @@ async fn journal_pages(
         if !page.events.is_empty() || reached > followed_to {
             followed_to = reached;
             core.metrics.replayed_events.inc_by(page.events.len() as u64);
-            let cut_behind = page.events.last().filter(|_| page.is_cut);
-            let write_goes_on_at = cut_behind.map(|last| Position(last.position.0 + 1).to_wire());
+            let write_goes_on_at = page.cut_at.map(Position::to_wire);
             let events = page.events.into_iter().map(Into::into).collect();
             let message = v1::FollowResponse { events, followed_to: followed_to.to_wire(), write_goes_on_at };
             core.limits.read_budgets.follows.count(&message, message.events.len());
@@ -239,6 +242,7 @@ impl Cursor<'_> {
     /// Sends everything after the cursor and advances it. If a busy shard has no matching events, progress is sent from here: an
     /// advancing position proves that the replica receives commits.
     async fn pages(&mut self, sink: &Sink<v1::FollowShardResponse>) -> Result<(), End> {
+        let mut continues_write = false;
         loop {
             let target = self.end.unwrap_or_else(|| self.shard.newest_position());
             if self.followed_to >= target {
@@ -247,7 +251,8 @@ impl Cursor<'_> {
             self.core.limits.read_budgets.follows.wait().await;
             let memory = sink.reserve_shard_page(self.shard.newest_position().0.saturating_sub(self.followed_to.0)).await?;
             let bytes_max = sink.page_bytes(SHARD_PAGE_BYTES_TARGET);
-            let (content, next, is_at_end) = self.page(bytes_max).await?;
+            let (content, next, is_at_end) = self.page(bytes_max, continues_write).await?;
+            continues_write = content.write_goes_on_at.is_some();
             drop(memory);
             let is_empty_page = content.events.is_empty() && content.beginnings.is_empty();
             let reached = Position(next.0.saturating_sub(1));
@@ -272,7 +277,7 @@ impl Cursor<'_> {
     }
 
     /// Returns the page after the cursor, the next position, and whether the end was reached.
-    async fn page(&self, bytes_max: usize) -> Result<(ShardPage, Position, bool), Failure> {
+    async fn page(&self, bytes_max: usize, continues_write: bool) -> Result<(ShardPage, Position, bool), Failure> {
         let failed = |error| self.visible.failure(&error);
         let (store, from) = (self.shard.store(), Position(self.followed_to.0 + 1));
         let to = self.end.unwrap_or(PositionsRead::ALL.to);
@@ -284,7 +289,15 @@ impl Cursor<'_> {
             return Ok((ShardPage { beginnings, ..ShardPage::default() }, page.next, page.is_at_end));
         }
         let (tag, slices) = (self.follow.tag.as_deref(), self.follow.slices);
-        let read = PositionsRead { from, to, events_max: SHARD_PAGE_EVENTS_MAX, bytes_max, slices, ..PositionsRead::ALL };
+        let read = PositionsRead {
+            from,
+            to,
+            events_max: SHARD_PAGE_EVENTS_MAX,
+            bytes_max,
+            slices,
+            continues_write,
+            ..PositionsRead::ALL
+        };
         let page = if self.visible.is_restricted() {
             let page = store.read_matching(tag, self.visible.common_prefix(), read).await.map_err(failed)?;
             let PositionsPage { events: found, next, is_at_end, is_cut } = self.visible.filter(page);

@@ -118,7 +118,11 @@ impl Reader<'_> {
         while low < high {
             let middle = low + (high - low) / 2;
             let (min, max) = (SequenceNumber(middle), SequenceNumber(high - 1));
-            match self.unfiltered_page(&mut Rest { min, max, backward: false, events_max: 1 }).await?.first() {
+            let (mut probe, mut found) = (Rest { min, max, backward: false, events_max: 1 }, None);
+            while found.is_none() && !probe.is_empty() {
+                found = self.unfiltered_page(&mut probe).await?.pop();
+            }
+            match found {
                 Some(found) if !is_past(found.position) => low = found.event.sequence_number.0 + 1,
                 _ => high = middle,
             }
@@ -144,6 +148,8 @@ impl Reader<'_> {
             events_max: usize::try_from(rest.events_max).unwrap_or(usize::MAX).min(PAGE_EVENTS_MAX),
             bytes_max,
             include_deleted: self.read.include_deleted,
+            include_skipped: false,
+            continues_write: false,
             captured: self.state,
         };
         let persistence_id = &self.read.persistence_id;

@@ -76,6 +76,8 @@ pub(crate) async fn events<T>(
             events_max: usize::try_from(left).unwrap_or(usize::MAX).min(PAGE_EVENTS_MAX),
             bytes_max,
             include_deleted: range.include_deleted,
+            include_skipped: false,
+            continues_write: false,
             captured,
         };
         let page = shard.store().read_events_into(&range.persistence_id, read, expecting).await;
@@ -85,6 +87,11 @@ pub(crate) async fn events<T>(
         let count = page.events.len() as u64;
         left = left.saturating_sub(count);
         let next = page.next.filter(|_| left > 0);
+        // The page had only skipped events.
+        if let (0, Some(next)) = (count, next) {
+            from = next;
+            continue;
+        }
         let state = v1::ReplayEnd {
             highest: watermarks.highest.to_wire(),
             deleted_to: watermarks.deleted_to.to_wire(),

@@ -188,9 +188,10 @@ impl Subscriber<'_> {
             self.cursor.pass();
             return Ok(());
         }
+        let mut write_continues = false;
         loop {
-            let message = self.page(shard, round).await?;
-            let write_continues = message.write_continues;
+            let message = self.page(shard, round, write_continues).await?;
+            write_continues = message.write_continues;
             if !message.events.is_empty() {
                 round.has_events = true;
                 self.send(message).await?;
@@ -202,7 +203,7 @@ impl Subscriber<'_> {
     }
 
     /// Reads the page after the cursor, and advances the cursor.
-    async fn page(&mut self, shard: &Shard, round: &mut Round) -> Result<v1::SubscribeResponse, End> {
+    async fn page(&mut self, shard: &Shard, round: &mut Round, continues_write: bool) -> Result<v1::SubscribeResponse, End> {
         let budget = &self.core.limits.read_budgets.follows;
         budget.wait().await;
         let (position, opened_at) = (self.cursor.position(), self.cursor.opened_at());
@@ -219,6 +220,7 @@ impl Subscriber<'_> {
             include_deleted: *include_deleted,
             times: *times,
             slices: *slices,
+            continues_write,
         };
         let page = shard.store().read_matching(tag.as_deref(), self.visible.common_prefix(), read).await;
         let page = self.visible.filter(page.map_err(|error| self.visible.failure(&error))?);

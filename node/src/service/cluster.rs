@@ -12,9 +12,10 @@ use cairn_machine::NodeId;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Response, Status};
 
-use super::{caller, respond};
+use super::{author, caller, respond};
 use crate::access::HIDDEN_ID;
 use crate::core::Core;
+use crate::core::audit::Author;
 use crate::core::status::{member, nodes, status};
 use crate::membership::changes::Changes;
 
@@ -42,18 +43,18 @@ impl Cluster for ClusterService {
     }
 
     async fn add(&self, request: Request<v1::AddRequest>) -> Result<Response<v1::ChangeResponse>, Status> {
-        let outcome = self.changes.add(request.into_inner().peer_address).await;
+        let outcome = async { self.changes.add(author(&self.core, &request)?, request.into_inner().peer_address).await }.await;
         respond(&self.core, "Cluster/Add", outcome)
     }
 
     async fn remove(&self, request: Request<v1::RemoveRequest>) -> Result<Response<v1::ChangeResponse>, Status> {
-        let outcome = self.changes.remove(NodeId(request.into_inner().node_id)).await;
+        let outcome = async { self.changes.remove(author(&self.core, &request)?, NodeId(request.get_ref().node_id)).await }.await;
         respond(&self.core, "Cluster/Remove", outcome)
     }
 
     async fn replace(&self, request: Request<v1::ReplaceRequest>) -> Result<Response<v1::ChangeResponse>, Status> {
-        let request = request.into_inner();
-        let outcome = self.changes.replace(NodeId(request.node_id), request.peer_address).await;
+        let (author, request) = (author(&self.core, &request), request.into_inner());
+        let outcome = async { self.changes.replace(author?, NodeId(request.node_id), request.peer_address).await }.await;
         respond(&self.core, "Cluster/Replace", outcome)
     }
 
@@ -80,8 +81,8 @@ async fn status_of(core: &Core, node_id: &AsciiMetadataValue) -> Result<v1::Stat
 #[tonic::async_trait]
 impl Addresses for ClusterService {
     async fn set_address(&self, request: Request<v1::SetAddressRequest>) -> Result<Response<v1::ChangeResponse>, Status> {
-        let v1::SetAddressRequest { node_id, peer_address } = request.into_inner();
-        let outcome = self.changes.set_address(NodeId(node_id), peer_address).await;
+        let (author, v1::SetAddressRequest { node_id, peer_address }) = (author(&self.core, &request), request.into_inner());
+        let outcome = async { self.changes.set_address(author?, NodeId(node_id), peer_address).await }.await;
         respond(&self.core, "Addresses/SetAddress", outcome)
     }
 }
@@ -92,7 +93,7 @@ impl Erasure for ClusterService {
         let caller = caller(&self.core, &request);
         let outcome = async {
             let grants = caller.grants()?;
-            let mut response = purge(&self.core, request.into_inner()).await?;
+            let mut response = purge(&self.core, author(&self.core, &request)?, request.into_inner()).await?;
             let uploads = response.uploads.iter_mut().map(|upload| &mut upload.persistence_id);
             let ids = uploads.chain(response.deleted_events.iter_mut().map(|deleted| &mut deleted.persistence_id));
             ids.filter(|id| !grants.may_see(id)).for_each(|id| HIDDEN_ID.clone_into(id));
@@ -102,13 +103,16 @@ impl Erasure for ClusterService {
     }
 }
 
-async fn purge(core: &Core, request: PurgeRequest) -> Result<PurgeResponse, Failure> {
+async fn purge(core: &Core, author: Author, request: PurgeRequest) -> Result<PurgeResponse, Failure> {
     if request.purge_id == 0 {
         return Err(Failure::new(Reason::Invalid, "purge_id: must be a random number other than 0"));
     }
     let cluster_id = core.identity.cluster_id;
     if request.cluster_id.parse().ok() != Some(cluster_id) {
         return Err(Failure::new(Reason::Invalid, format!("cluster_id: this node belongs to cluster {cluster_id}")));
+    }
+    if core.purges.is_first_request(request.purge_id) {
+        author.record(core, "cluster purge", "", &format!("started purge {:016x}", request.purge_id)).await;
     }
     match NodeId(request.node_id) {
         own if own == core.own.node_id => purge_here(core, request.purge_id),

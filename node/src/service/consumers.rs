@@ -4,15 +4,17 @@ use std::sync::Arc;
 
 use cairn_api::v1::consume_request::Kind;
 use cairn_api::v1::consumers_server::Consumers;
-use cairn_api::v1::{self, Failure, Reason};
+use cairn_api::v1::{self, Failure, Reason, group_start};
+use cairn_machine::Timestamp;
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Framed, caller, deadline, respond, respond_with_stream};
+use super::{Framed, author, caller, deadline, respond, respond_with_stream};
 use crate::access::Caller;
 use crate::consume::groups;
 use crate::core::Core;
+use crate::core::audit::time_text;
 use crate::error::rpc_error;
 use crate::limits::memory::{Requests, ResponseStream, requests_of};
 use crate::network::proto::group_request::Action;
@@ -51,9 +53,14 @@ impl Consumers for ConsumersService {
     }
 
     async fn seek(&self, request: Request<v1::SeekGroupRequest>) -> Result<Response<v1::GroupChanged>, Status> {
-        let deadline = deadline(&self.core, request.metadata());
-        let outcome = groups::seek(&self.core, request.into_inner(), deadline).await;
-        respond(&self.core, "Consumers/Seek", outcome.map(|()| v1::GroupChanged {}))
+        let (deadline, seek) = (deadline(&self.core, request.metadata()), request.get_ref());
+        let to = match seek.to.and_then(|to| to.kind) {
+            Some(group_start::Kind::TimeMicros(time)) => time_text(Timestamp(time)),
+            Some(group_start::Kind::Now(_)) => "now".to_owned(),
+            _ => "the beginning".to_owned(),
+        };
+        let (detail, change) = (format!("group {} to {to}", seek.group), groups::seek(&self.core, seek.clone(), deadline));
+        respond(&self.core, "Consumers/Seek", self.audited(&request, "consumer seek", "", detail, change).await)
     }
 
     async fn retry(&self, request: Request<v1::RetryParkedRequest>) -> Result<Response<v1::RetryParkedResponse>, Status> {
@@ -64,13 +71,31 @@ impl Consumers for ConsumersService {
 
     async fn skip(&self, request: Request<v1::SkipEventRequest>) -> Result<Response<v1::GroupChanged>, Status> {
         let (deadline, skip) = (deadline(&self.core, request.metadata()), request.get_ref());
-        let outcome = groups::manage(&self.core, &skip.group, Some(Action::Skip(skip.clone())), deadline).await;
-        respond(&self.core, "Consumers/Skip", outcome.map(|_| v1::GroupChanged {}))
+        let change = groups::manage(&self.core, &skip.group, Some(Action::Skip(skip.clone())), deadline);
+        let detail = format!("event {} in group {}", skip.sequence_number, skip.group);
+        respond(&self.core, "Consumers/Skip", self.audited(&request, "consumer skip", &skip.persistence_id, detail, change).await)
     }
 
     async fn delete(&self, request: Request<v1::DeleteGroupRequest>) -> Result<Response<v1::GroupChanged>, Status> {
-        let outcome = groups::delete(&self.core, &request.get_ref().group, deadline(&self.core, request.metadata())).await;
-        respond(&self.core, "Consumers/Delete", outcome.map(|()| v1::GroupChanged {}))
+        let group = &request.get_ref().group;
+        let change = groups::delete(&self.core, group, deadline(&self.core, request.metadata()));
+        respond(&self.core, "Consumers/Delete", self.audited(&request, "consumer rm", "", format!("group {group}"), change).await)
+    }
+}
+
+impl ConsumersService {
+    /// Makes a change, and adds it to the audit trail unless it is refused.
+    async fn audited<Message, T>(
+        &self,
+        request: &Request<Message>,
+        action: &str,
+        persistence_id: &str,
+        detail: String,
+        change: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<v1::GroupChanged, Failure> {
+        let (author, outcome) = (author(&self.core, request)?, change.await);
+        author.record_outcome(&self.core, action, persistence_id, &detail, outcome.as_ref().err()).await;
+        outcome.map(|_| v1::GroupChanged {})
     }
 }
 

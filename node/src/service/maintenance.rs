@@ -1,8 +1,9 @@
-//! The maintenance service: runs a scan, and streams its progress and then its result.
+//! The maintenance service: scans, which stream their progress and then their result, repairs, and the audit trail.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::event::persistence_id;
 use cairn_api::v1::maintenance_server::Maintenance;
 use cairn_api::v1::stats_request::By;
 use cairn_api::v1::{self, Failure, Reason};
@@ -11,15 +12,17 @@ use cairn_machine::check_size;
 use cairn_machine::limits::PERSISTENCE_ID_BYTES_MAX;
 use tonic::{Request, Response, Status};
 
-use super::{Framed, caller, deadline, respond_with_stream};
+use super::{Framed, author, caller, deadline, respond, respond_with_stream};
 use crate::access::Access;
-use crate::core::Core;
+use crate::core::{Core, audit};
 use crate::error::rpc_error;
 use crate::maintenance::prune::Prune;
+use crate::maintenance::repair::Call;
 use crate::maintenance::{Progress, catch_up, stats};
 use crate::read::stream::{End, Sink, produce};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+const DETAIL_BYTES_MAX: usize = 256;
 
 pub(crate) struct MaintenanceService {
     pub core: Arc<Core>,
@@ -50,13 +53,13 @@ impl Maintenance for MaintenanceService {
 
     async fn prune(&self, request: Request<v1::PruneRequest>) -> Result<Response<Self::PruneStream>, Status> {
         let (caller, deadline) = (caller(&self.core, &request), deadline(&self.core, request.metadata()));
-        let (request, core) = (request.into_inner(), Arc::clone(&self.core));
+        let (author, request, core) = (author(&self.core, &request), request.into_inner(), Arc::clone(&self.core));
         let opened = async {
             caller.authorize_every(Access::Delete, &request.persistence_id_prefix)?;
             let (prune, permit) = (Prune::new(&core, request.clone())?, core.list_request_permit()?);
             catch_up(&core, deadline).await?;
             if !request.dry_run {
-                tracing::info!(principal = caller.grants()?.name(), ?request, "started to prune");
+                author?.record(&core, "journal prune", &request.persistence_id_prefix, &prune.describe()).await;
             }
             Ok(produce(&self.core, permit, move |sink| async move {
                 let progress = Progress::default();
@@ -65,6 +68,54 @@ impl Maintenance for MaintenanceService {
             }))
         };
         respond_with_stream(&self.core, "Maintenance/Prune", opened.await)
+    }
+
+    async fn inspect(&self, request: Request<v1::InspectRequest>) -> Result<Response<v1::InspectResponse>, Status> {
+        let call = self.call(&request, Access::Read, &request.get_ref().persistence_id);
+        respond(&self.core, "Maintenance/Inspect", async { call?.inspect(request.into_inner()).await }.await)
+    }
+
+    async fn repair(&self, request: Request<v1::RepairRequest>) -> Result<Response<v1::RepairResponse>, Status> {
+        let call = self.call(&request, Access::Write, &request.get_ref().persistence_id);
+        respond(&self.core, "Maintenance/Repair", async { call?.repair(request.into_inner()).await }.await)
+    }
+
+    async fn undelete(&self, request: Request<v1::UndeleteRequest>) -> Result<Response<v1::UndeleteResponse>, Status> {
+        let call = self.call(&request, Access::Write, &request.get_ref().persistence_id);
+        respond(&self.core, "Maintenance/Undelete", async { call?.undelete(request.into_inner()).await }.await)
+    }
+
+    async fn record_deletion(
+        &self,
+        request: Request<v1::RecordDeletionRequest>,
+    ) -> Result<Response<v1::RecordDeletionResponse>, Status> {
+        let v1::RecordDeletionRequest { persistence_id, snapshots, detail } = request.get_ref();
+        let recorded = async {
+            let Call { core, author, deadline, id } = self.call(&request, Access::Delete, persistence_id)?;
+            check_size("detail bytes", detail.len(), DETAIL_BYTES_MAX)?;
+            // A node that is cut off must not give up on the entry, because another can store it.
+            core.barrier_of_member(core.shard_of(&id), deadline).await?;
+            let action = if *snapshots { "snapshot delete" } else { "journal delete-to" };
+            Ok(v1::RecordDeletionResponse { stored: author.record(core, action, persistence_id, detail).await })
+        };
+        respond(&self.core, "Maintenance/RecordDeletion", recorded.await)
+    }
+
+    async fn list_audit(&self, request: Request<v1::ListAuditRequest>) -> Result<Response<v1::ListAuditResponse>, Status> {
+        let (caller, deadline) = (caller(&self.core, &request), deadline(&self.core, request.metadata()));
+        let page = async {
+            catch_up(&self.core, deadline).await?;
+            audit::list(&self.core, request.into_inner(), &caller.grants()?).await
+        };
+        respond(&self.core, "Maintenance/ListAudit", page.await)
+    }
+}
+
+impl MaintenanceService {
+    fn call<T>(&self, request: &Request<T>, access: Access, id: &str) -> Result<Call<'_>, Failure> {
+        let (core, id) = (&*self.core, persistence_id(id)?);
+        caller(core, request).authorize(access, &id)?;
+        Ok(Call { core, id, author: author(core, request)?, deadline: deadline(core, request.metadata()) })
     }
 }
 

@@ -114,7 +114,9 @@ pub(crate) fn spawn(
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
         )
         .add_service(ConsumersServer::new(ConsumersService { core: Arc::clone(&core) }))
-        .add_service(MaintenanceServer::new(MaintenanceService { core: Arc::clone(&core) }))
+        .add_service(
+            MaintenanceServer::new(MaintenanceService { core: Arc::clone(&core) }).max_decoding_message_size(MESSAGE_BYTES_MAX),
+        )
         .add_service(BackupServer::new(BackupService { core: Arc::clone(&core) }))
         .add_service(ErasureServer::new(cluster.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(AddressesServer::new(cluster.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))

@@ -18,9 +18,9 @@ impl From<Reply> for Outcome {
             Reply::AbortUpload => Ok(Self::Withdraw(v1::WithdrawResponse {})),
             Reply::SaveSnapshot(reply) => response_of(reply).map(Self::Save),
             Reply::DeleteSnapshots(reply) => response_of(reply).map(Self::DeleteSnapshots),
-            Reply::PutRecord(RecordReply::Stored) => Ok(Self::Record(RecordResponse {})),
-            Reply::PutRecord(RecordReply::Changed) => Err(Failure::new(Reason::Conflict, "the record has changed")),
-            Reply::PutRecord(RecordReply::Full) => {
+            Reply::Record(RecordReply::Stored) => Ok(Self::Record(RecordResponse {})),
+            Reply::Record(RecordReply::Changed) => Err(Failure::new(Reason::Conflict, "the record has changed")),
+            Reply::Record(RecordReply::Full) => {
                 Err(Failure::new(Reason::TooMany, format!("a shard holds at most {RECORDS_MAX} consumer groups; delete one")))
             }
         };

@@ -4,6 +4,7 @@ mod clients;
 mod console;
 mod consumers;
 mod leaks;
+mod repairs;
 mod revocation;
 mod table;
 mod unauthenticated;

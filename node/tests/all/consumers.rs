@@ -13,6 +13,7 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use crate::read::{delete, write};
+use crate::repairs::{payload, repair};
 
 const GROUP: &str = "billing";
 
@@ -292,6 +293,28 @@ async fn deleted_events_are_counted_and_never_delivered() {
         assert_eq!(member.take(2).await, seen([("hidden", &[2]), ("unread", &[3])]), "tag {tag:?}");
         assert_eq!(until_finished(&cluster).await.deleted_events, 4, "tag {tag:?}");
     }
+}
+
+#[tokio::test]
+async fn buffered_events_are_delivered_as_they_are_repaired() {
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
+    let cairn = cairn_testkit::client_of(cluster.node(1)).await;
+    write(&cluster, "a", (1..=5).map(tagged)).await;
+    write(&cluster, "gone", [tagged(1)]).await;
+    create(&cluster, GroupSettings::default()).await;
+    let read = until(&cluster, "they are read", |group| group.lag_events == 6).await;
+    for (id, number) in [("a", 1), ("a", 3), ("a", 5), ("gone", 1)] {
+        repair(&cairn, id, number, v1::repair_request::Change::Skip(true)).await;
+    }
+    repair(&cairn, "a", 4, payload("new")).await;
+    until(&cluster, "the buffer is stale", |group| group.lag_millis > read.lag_millis + 1_100).await;
+
+    let mut member = Member::join(&cluster, 1, 0).await;
+    let batch = member.next().await.expect("is delivered");
+    assert_eq!(numbers(&batch), seen([("a", &[2, 4])]));
+    assert_eq!(stored_event(&batch.journals[0].events[1]).event.payload.bytes, "new");
+    member.send(Kind::Ack(batch.batch_id));
+    until_finished(&cluster).await;
 }
 
 #[tokio::test]

@@ -100,6 +100,7 @@ async fn node_that_is_wiped_while_it_joins_leaves_no_member_behind() {
 #[tokio::test(start_paused = true)]
 async fn corrupt_identity_and_quarantine_are_repaired() {
     let mut machines = Machines::three().await;
+    // The audit entry of the first repair is a new command, so the second candidate must show its version.
     for (file, id) in [("identity", 4), ("condemned", 5)] {
         machines.stop(3).await;
         machines.overwrite(3, file, 20, b"?").await;

@@ -143,6 +143,16 @@ async fn old_node_joins_no_shard_once_one_has_a_new_command() {
 }
 
 #[tokio::test]
+async fn audit_entry_of_a_replacement_does_not_prevent_its_rollback() {
+    let mut cluster = Cluster::bootstrap_stable(1, 1).await;
+    cluster.add(joining_settings(2, 1), Disk::memory());
+    cluster.member(2).customize(|components| components.state_machine = Arc::new(Version1));
+    cluster.start(2).await;
+    cluster.admin(1).replace(v1::ReplaceRequest { node_id: 1, peer_address: peer_address(2) }).await.unwrap();
+    assert_eq!(cluster.status(2).await.shard_states[0].state_machine_version, 1);
+}
+
+#[tokio::test]
 async fn import_waits_until_every_member_has_reported_its_version() {
     let mut cluster = Cluster::of_members(3, 1, |_| Disk::memory(), slow_elections);
     cluster.member(3).customize(|components| components.state_machine = Arc::new(Version1));

@@ -31,6 +31,7 @@ mod pipeline;
 mod probes;
 mod purge;
 mod read;
+mod repairs;
 mod restore;
 mod save_snapshot;
 mod serving;

@@ -232,6 +232,20 @@ class Journals(Console):
         self.page.locator("#largest a").first.click()
         expect(self.page.locator("h1")).to_have_text(f"{MARKUP}|large")
 
+    def test_audit_entry_leads_to_its_repaired_journal(self) -> None:
+        self.append("repaired|1", "bad")
+        self.cluster.cairn("journal", "replace", "repaired|1", "1", "--text", "good", "--reason", MARKUP)
+        # This event follows the repair in its shard, so a replica that has it has both.
+        self.append("repaired|1", "later")
+        self.open_journal("repaired|1")
+        expect(self.events.locator(".preview")).to_have_text(["later", "good"])
+        self.page.get_by_role("link", name="Audit", exact=True).click()
+        cells = self.page.locator("#audit tbody tr", has_text="journal replace").locator("td")
+        expect(cells).to_contain_text(["journal replace", "repaired|1", "event 1: payload", MARKUP])
+        expect(self.page.locator("main").locator("img, script")).to_have_count(0)
+        cells.get_by_role("link").click()
+        expect(self.page.locator("h1")).to_have_text("repaired|1")
+
     def test_pages_fit_a_phone(self) -> None:
         long = "x" * 300
         self.append(long, long, "--manifest", long, "--tag", long[:200])
@@ -239,7 +253,7 @@ class Journals(Console):
         self.open_journal(long)
         self.cluster.cairn("consumer", "create", long[:128], "--prefix", long)
         paths = ["", "journals", f"journal?id={long}", f"event?id={long}&number=1&hex=true", f"tags?tag={long[:200]}"]
-        for path in [*paths, "storage", "consumers", f"consumers?group={long[:128]}"]:
+        for path in [*paths, "storage", "audit", "consumers", f"consumers?group={long[:128]}"]:
             self.assertEqual(self.open(path), 200)
             for summary in self.page.locator("summary").all():
                 summary.click()

@@ -10,7 +10,8 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::client::credentials;
 use crate::commands::{
-    auth, backup, bench, certs, cluster, config, consumer, context, demo, dev, journal, manual, migrate, node, restore, snapshot,
+    audit, auth, backup, bench, certs, cluster, config, consumer, context, demo, dev, journal, manual, migrate, node, restore,
+    snapshot,
 };
 use crate::exit;
 use crate::global_options::GlobalOptions;
@@ -29,7 +30,7 @@ const OPTIONS_HELP: &str = "      --endpoints <HOST:PORT>  Nodes, comma-separate
 
 /// A denser layout than clap's, so that the list of commands fits one screen.
 fn help_template() -> String {
-    let commands = "{about}\n{usage-heading} {usage} | completions <SHELL> | --help | --version\nCommands:\n{subcommands}";
+    let commands = "{usage-heading} {usage} | completions <SHELL> | --help | --version\n{about}. Commands:\n{subcommands}";
     [commands, credentials::HELP, OPTIONS_HELP, exit::HELP].join("\n")
 }
 
@@ -73,6 +74,7 @@ impl Arguments {
         let matches = commands.try_get_matches_from_mut(line).map_err(quoting_safely)?;
         let mut arguments = Self::from_arg_matches(&matches)?;
         arguments.options.normalize_endpoints();
+        arguments.options.credentials.reason = audit::given_reason(&matches);
         arguments.options.endpoints_origin = match matches.value_source("endpoints") {
             Some(ValueSource::CommandLine) => Some("--endpoints"),
             Some(ValueSource::EnvVariable) => Some("CAIRN_ENDPOINTS"),
@@ -144,8 +146,8 @@ pub enum Command {
     /// Show cluster status, change membership or transfer leadership.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Append, read, tail, query, delete, import and export events.
-    #[command(subcommand)]
+    /// Append, read, query, repair, delete, import and export events.
+    #[command(subcommand, help_template = journal::HELP_TEMPLATE)]
     Journal(journal::JournalCommand),
     /// Save, load, show, list, delete, import and export snapshots.
     #[command(subcommand)]
@@ -153,6 +155,9 @@ pub enum Command {
     /// Manage consumer groups, and feed their events to a command.
     #[command(subcommand)]
     Consumer(consumer::ConsumerCommand),
+    /// List who repaired, deleted or changed what, and why.
+    #[command(subcommand)]
+    Audit(audit::AuditCommand),
     /// Copy from PostgreSQL, and convert the offsets of projections.
     #[command(subcommand)]
     Migrate(migrate::MigrateCommand),
@@ -200,7 +205,7 @@ impl Command {
             Self::Context(context::ContextCommand::Add { .. }) => &[CONTEXT, "deadline"],
             Self::Context(_) => &["endpoints", "deadline"],
             Self::Restore(_) | Self::Backup(backup::BackupCommand::Ls(_) | backup::BackupCommand::Verify(_)) => &["endpoints"],
-            Self::Consumer(_) => &[],
+            Self::Consumer(_) | Self::Audit(_) => &[],
             Self::Backup(_) | Self::Cluster(_) | Self::Journal(_) | Self::Snapshot(_) | Self::Migrate(_) | Self::Bench(_) => &[],
         };
         let mut unused = unused.to_vec();

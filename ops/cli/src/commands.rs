@@ -1,5 +1,6 @@
 //! One module for each subcommand.
 
+pub(crate) mod audit;
 pub(crate) mod auth;
 pub(crate) mod backup;
 pub(crate) mod bench;

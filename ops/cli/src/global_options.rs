@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::client::credentials::Credentials;
 use crate::context;
-use crate::output::Format;
+use crate::output::{Format, shell_quoted};
 use crate::text::values;
 
 /// The client addresses of `cairn dev`.
@@ -99,6 +99,20 @@ impl GlobalOptions {
     /// Timeout for one step: the deadline divided by `part`. A deadline below the default counts as the default.
     pub fn part_of_deadline(&self, part: u32) -> Duration {
         self.deadline.max(default_deadline()) / part
+    }
+
+    /// A command line to paste. It repeats the flag that chose the cluster, or it could act on another one.
+    pub fn suggest(&self, command: &str, values: &[&str]) -> String {
+        let cluster = match &self.context {
+            Some(context) if self.has_context_flag => format!(" --context {}", shell_quoted(context)),
+            _ if self.endpoints_origin == Some("--endpoints") => {
+                format!(" --endpoints {}", shell_quoted(&self.endpoints.join(",")))
+            }
+            _ => String::new(),
+        };
+        let separator = if values.iter().any(|value| value.starts_with('-')) { " --" } else { "" };
+        let values = String::from_iter(values.iter().map(|value| format!(" {}", shell_quoted(value))));
+        format!("cairn{cluster} {command}{separator}{values}")
     }
 
     /// Describes the endpoints for connection errors, with a hint on how to change them.

@@ -111,6 +111,15 @@ pub struct InputDeletion {
     pub deleted_to: SequenceNumber,
     /// Events up to this number are deleted permanently. At most `deleted_to`.
     pub removed_to: SequenceNumber,
+    /// The highest sequence number if the input omits that event because it is skipped, and otherwise 0.
+    pub highest: SequenceNumber,
+}
+
+impl InputDeletion {
+    /// The marks of a journal whose last event is not skipped.
+    pub fn new(persistence_id: PersistenceId, deleted_to: SequenceNumber, removed_to: SequenceNumber) -> Self {
+        Self { persistence_id, deleted_to, removed_to, highest: SequenceNumber(0) }
+    }
 }
 
 /// How a stored event differs from an event of the input, if it does.

@@ -76,6 +76,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
         Command::Journal(journal) => commands::journal::run(journal, options).await,
         Command::Snapshot(snapshot) => commands::snapshot::run(snapshot, options).await,
         Command::Consumer(consumer) => commands::consumer::run(consumer, options).await,
+        Command::Audit(audit) => commands::audit::run(audit, options).await,
         Command::Migrate(migrate) => commands::migrate::run(migrate, options).await,
         Command::Backup(backup) => commands::backup::run(backup, options).await,
         Command::Restore(restore) => commands::restore::run(restore, options).await,

@@ -297,7 +297,7 @@ async fn missing_deletion(cairn: &Cairn, pair: &Pair) -> anyhow::Result<Vec<Inpu
         deleted_to = removed_to;
     }
     if head.deleted_to < deleted_to || head.removed_to < removed_to {
-        inputs.push(Input::Deletion(InputDeletion { persistence_id: pair.id.clone(), deleted_to, removed_to }));
+        inputs.push(Input::Deletion(InputDeletion::new(pair.id.clone(), deleted_to, removed_to)));
     }
     Ok(inputs)
 }

@@ -1,10 +1,16 @@
-//! Shows the bytes of an event or a snapshot. The field names are a stable interface.
+//! Reads and shows the bytes of an event or a snapshot. The field names are a stable interface.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use cairn_node::internals::{payload::Decoded, payload::decode, payload::gunzip, payload::indent};
 use serde::Serialize;
 use serde_json::value::RawValue;
+
+use crate::exit::ExitError;
 
 /// Gzip is decompressed up to the larger of this size and [`GZIP_RATIO_MAX`] times its own, so that memory follows the input.
 const GUNZIPPED_BYTES_MAX: usize = 1024 * 1024;
@@ -62,6 +68,21 @@ impl Content {
         let text = self.decoded.as_ref().map_or_else(|| self.text(), |json| indent(json.get()));
         text.lines().map(str::to_owned).collect()
     }
+}
+
+/// Reads a file, or standard input for `-`. Stops at the size limit of a `kind` of payload, because the input may be endless.
+///
+/// # Errors
+/// If it cannot be read, or is too large.
+pub fn read_file(file: &Path, bytes_max: u64, kind: &str) -> Result<Vec<u8>, ExitError> {
+    let failed = |error| ExitError::input(format!("read {}: {error}", file.display()));
+    let input: Box<dyn Read> =
+        if file == Path::new("-") { Box::new(std::io::stdin()) } else { Box::new(File::open(file).map_err(failed)?) };
+    let mut bytes = Vec::new();
+    if input.take(bytes_max + 1).read_to_end(&mut bytes).map_err(failed)? as u64 > bytes_max {
+        return Err(ExitError::input(format!("{} exceeds the {kind} size limit of {bytes_max} bytes", file.display())));
+    }
+    Ok(bytes)
 }
 
 /// Strict parsers refuse `1e999` and half a surrogate pair. One such payload must not make the whole output unreadable for them.

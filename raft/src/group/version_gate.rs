@@ -143,9 +143,8 @@ impl Group {
     /// If it has an older one, or does not respond.
     pub async fn check_version_of(&self, node: &NodeInfo, needed: u16) -> Result<(), MembersError> {
         if needed > 1 {
-            let probed = self.peers().probe(&node.peer_address).await;
             let busy = |status: tonic::Status| MembersError::Busy { reason: format!("{node}: {}", status.message()) };
-            let found = probed.map_err(busy)?.state_machine_version;
+            let found = self.peers().version_at(&node.peer_address).await.map_err(busy)?;
             if found < needed {
                 return Err(refused(format!(
                     "node {} has state machine version {found}, but the cluster uses version {needed}; upgrade the node first",

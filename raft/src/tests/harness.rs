@@ -531,8 +531,7 @@ pub async fn replay(store: &ShardStore, name: &str) -> Vec<StoredEvent> {
     let name = PersistenceId::new(name).unwrap();
     let (mut events, mut from, mut captured) = (Vec::new(), SequenceNumber(1), None);
     loop {
-        let replay =
-            Replay { from, to: SequenceNumber::MAX, events_max: 1000, bytes_max: 1 << 20, include_deleted: true, captured };
+        let replay = Replay { from, events_max: 1000, bytes_max: 1 << 20, include_deleted: true, captured, ..Replay::ALL };
         let page = store.read_events(&name, replay).await.unwrap();
         events.extend(page.events);
         captured = Some(page.watermarks);

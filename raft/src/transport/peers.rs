@@ -236,6 +236,19 @@ impl Peers {
         self.probe(address).await
     }
 
+    /// The state machine version of the node or candidate at `address`. The cached link may be backed off, because a candidate
+    /// refuses the calls for its former self.
+    pub(crate) async fn version_at(&self, address: &str) -> Result<u16, Status> {
+        let request = self.request(proto::HelloRequest {}, None);
+        match self.new_link(address)?.unary(FIRST_REQUEST_TIMEOUT, |mut client| async move { client.hello(request).await }).await
+        {
+            Ok(reply) => Ok(version_in(&reply)),
+            Err(status) => {
+                status.metadata().get(CANDIDATE_VERSION_KEY).and_then(|it| it.to_str().ok()?.parse().ok()).ok_or(status)
+            }
+        }
+    }
+
     async fn send_probe(&self, address: &str, to: Option<Party>, deadline: Duration) -> Result<ProbeResponse, Status> {
         // Cache the link only for a known recipient, which is probed repeatedly.
         let link = if to.is_some() { self.link(address) } else { self.temporary_link(address) }?;
@@ -418,6 +431,8 @@ pub(crate) fn request<T>(from: &Identity, message: T, to: Option<Party>) -> Requ
     request
 }
 
+const CANDIDATE_VERSION_KEY: &str = "cairn-state-machine-version";
+
 /// What a node without an identity learns from the metadata of a peer RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerCall {
@@ -437,6 +452,14 @@ impl PeerCall {
         let shards = metadata.get(SHARDS_KEY).and_then(|value| value.to_str().ok()?.parse::<u16>().ok());
         let shards = shards.filter(|shards| shards.is_power_of_two() && *shards <= cairn_machine::limits::SHARDS_MAX);
         Some(Self { cluster_id, is_for_member: metadata.contains_key(TO_KEY), shards })
+    }
+
+    /// How a candidate refuses a call. It cannot be admitted to a shard with new commands unless its version is known.
+    #[must_use]
+    pub fn refusal(state_machine_version: u16) -> Status {
+        let mut status = Status::unavailable("it has no node id in this cluster yet");
+        status.metadata_mut().insert(CANDIDATE_VERSION_KEY, state_machine_version.into());
+        status
     }
 }
 

@@ -89,7 +89,7 @@ fn sample(count: u64, drawn_from: &str) -> Vec<Bug> {
 /// Whether a seed passes without an injected bug. The result is cached.
 fn passes_without_bug(seed: u64, bug: Bug, known: &Mutex<BTreeMap<Job, bool>>) -> bool {
     let (backup, groups, discovery) = (bug.needs_backup(), bug.needs_groups(), bug.needs_discovery());
-    let job = Job { seed, shape: Shape { backup, groups, discovery, ..Shape::default() } };
+    let job = Job { seed, shape: Shape { backup, groups, discovery, repairs: bug.needs_repairs(), ..Shape::default() } };
     let mut known = known.lock().expect("lock is not poisoned");
     *known.entry(job).or_insert_with_key(|job| {
         // Determinism was already checked before the workers started.

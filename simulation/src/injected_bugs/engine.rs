@@ -82,7 +82,8 @@ impl Engine for BrokenEngine {
             return Ok(real);
         }
         let (bug, undo_log, name) = (self.bug, self.undo_log.clone(), name.to_owned());
-        Ok(Arc::new(BrokenTable { bug, real, undo_log, name, newest: Mutex::default(), before: Mutex::default() }))
+        let (newest, before, repairs) = Default::default();
+        Ok(Arc::new(BrokenTable { bug, real, undo_log, name, newest, before, repairs }))
     }
 
     fn drop_keyspace(&self, name: &str) -> Result<(), EngineError> {
@@ -108,6 +109,8 @@ struct BrokenTable {
     newest: Mutex<Arc<Vec<Bytes>>>,
     /// A view of the keyspace before the last run.
     before: Mutex<Option<Arc<dyn KeyspaceView>>>,
+    /// The first value that was read of each repair.
+    repairs: Mutex<BTreeMap<Bytes, Bytes>>,
 }
 
 impl BrokenTable {
@@ -130,7 +133,12 @@ impl KeyspaceView for BrokenTable {
         {
             return before.scan(scan);
         }
-        self.live().scan(scan)
+        let mut rows = self.live().scan(scan)?;
+        if self.bug == Bug::StaleRepairCache && Family::of(scan.from) == Some(Family::Repair) {
+            let mut cached = self.repairs.lock().unwrap_or_else(PoisonError::into_inner);
+            rows.iter_mut().for_each(|(key, value)| *value = cached.entry(key.clone()).or_insert_with(|| value.clone()).clone());
+        }
+        Ok(rows)
     }
 
     delegate! {

@@ -117,6 +117,8 @@ fn cut_at_nul(command: &Command) -> Command {
         Command::DeleteSnapshot(command) => &mut command.persistence_id,
         Command::DeleteSnapshots(command) => &mut command.persistence_id,
         Command::PutRecord(command) => &mut command.key,
+        Command::Revise(command) => &mut command.persistence_id,
+        Command::Audit(command) => &mut command.key,
     };
     let start = persistence_id.as_str().split('\0').next().unwrap_or_default().to_owned();
     if let Ok(start) = PersistenceId::new(start) {
@@ -145,6 +147,15 @@ impl View for WithHead<'_, '_> {
 
     fn stored_write(&self, journal: JournalId, first: SequenceNumber) -> Result<Option<StoredWrite>, StoreError> {
         if self.knows_writes { self.view.stored_write(journal, first) } else { Ok(None) }
+    }
+
+    fn repaired_digest(
+        &self,
+        journal: JournalId,
+        first: SequenceNumber,
+        last: SequenceNumber,
+    ) -> Result<Option<u128>, StoreError> {
+        self.view.repaired_digest(journal, first, last)
     }
 
     fn snapshot(&self, journal: JournalId, sequence_number: SequenceNumber) -> Result<Option<SnapshotRecord>, StoreError> {

@@ -174,7 +174,7 @@ impl Simulator {
     /// Executes the closures' requests, and ends the run if one has failed.
     pub(super) fn serve_user_clients(&mut self) -> Result<(), Violation> {
         if let Some(why) = self.user_clients.failed.borrow_mut().take() {
-            return Err(self.violation("the workload", why));
+            return Err(self.violation(if self.plan.repairs { "repairs" } else { "the workload" }, why));
         }
         if let Some(panic) = panics::take_first().filter(|_| !self.user_clients.tolerates_panics) {
             let hint = if self.user_clients.is_user_test() { "; `tolerating_panics` allows this" } else { "" };

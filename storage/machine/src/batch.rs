@@ -6,7 +6,8 @@ use crate::codec::DecodeError;
 use crate::command::Command;
 use crate::ids::Timestamp;
 
-/// The newest state machine version that this build applies. Version 2 added imports, and [records](crate::PutRecord).
+/// The newest state machine version that this build applies. Version 2 added imports, [records](crate::PutRecord),
+/// [repairs and undeletes](crate::Revise), and the [audit trail](crate::Audit).
 pub const STATE_MACHINE_VERSION: u16 = 2;
 
 /// The commands of one Raft entry.

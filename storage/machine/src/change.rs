@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crate::event::Payload;
 use crate::ids::{JournalId, PersistenceId, Position, SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
 use crate::newest::Newest;
+use crate::repair::{AuditEntry, Repair};
 use crate::reply::Reply;
 
 /// The result of one command: its reply, and the state changes that it causes.
@@ -80,6 +81,15 @@ pub enum Change {
         /// `None` deletes the record.
         value: Option<Bytes>,
     },
+    /// Sets the repair of an event.
+    PutRepair {
+        /// The event's journal.
+        journal: JournalId,
+        /// The new repair.
+        repair: Repair,
+    },
+    /// Adds an entry to the audit trail.
+    PutAuditEntry(AuditEntry),
 }
 
 /// A journal's metadata: everything that the state machine knows about it without reading its events.
@@ -109,6 +119,10 @@ pub struct Head {
     pub recent_saves: Newest<RecentSave>,
     /// The number of snapshots currently stored.
     pub snapshots: u32,
+    /// The number of repairs and undeletes so far.
+    pub revisions: u32,
+    /// No event above this sequence number has a repair, so reading those needs no lookup.
+    pub repaired_to: SequenceNumber,
 }
 
 /// A writer that has been superseded.
@@ -263,7 +277,9 @@ impl ShardState {
             | Change::PutSnapshot(_)
             | Change::DropSnapshot { .. }
             | Change::PutChunk { .. }
-            | Change::DropChunks { .. } => {}
+            | Change::DropChunks { .. }
+            | Change::PutRepair { .. }
+            | Change::PutAuditEntry(_) => {}
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::limits::{
     IMPORT_BYTES_MAX, MANIFEST_BYTES_MAX, RECORD_BYTES_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_CHUNKS_MAX,
     WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX,
 };
+use crate::repair::{Audit, Revise};
 
 /// A state machine command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,10 +32,14 @@ pub enum Command {
     DeleteSnapshots(DeleteSnapshots),
     /// Creates, replaces or deletes a record.
     PutRecord(PutRecord),
+    /// Repairs an event, or undoes a logical deletion.
+    Revise(Box<Revise>),
+    /// Adds an entry to the audit trail.
+    Audit(Audit),
 }
 
 impl Command {
-    /// The journal that the command applies to, or the key of its record. Either selects the shard.
+    /// The journal that the command applies to, or the key of its record or audit entry. It selects the shard.
     #[must_use]
     pub fn persistence_id(&self) -> &PersistenceId {
         match self {
@@ -47,6 +52,8 @@ impl Command {
             Self::DeleteSnapshot(delete) => &delete.persistence_id,
             Self::DeleteSnapshots(delete) => &delete.persistence_id,
             Self::PutRecord(put) => &put.key,
+            Self::Revise(revise) => &revise.persistence_id,
+            Self::Audit(audit) => &audit.key,
         }
     }
 
@@ -55,7 +62,7 @@ impl Command {
     pub fn version(&self) -> u16 {
         match self {
             Self::Write(write) if write.is_import() => 2,
-            Self::PutRecord(_) => 2,
+            Self::PutRecord(_) | Self::Revise(_) | Self::Audit(_) => 2,
             _ => 1,
         }
     }
@@ -86,6 +93,8 @@ impl Command {
             Self::SnapshotChunk(chunk) => chunk.check(),
             Self::SaveSnapshot(save) => save.check(),
             Self::PutRecord(put) => check_size("bytes of a record", put.value.as_ref().map_or(0, Bytes::len), RECORD_BYTES_MAX),
+            Self::Revise(revise) => revise.check(),
+            Self::Audit(audit) => audit.entry.check(),
             Self::DeleteSnapshot(delete) => check_range(delete.sequence_number),
             Self::DeleteSnapshots(delete) => {
                 check_range(delete.criteria.sequence_number_min)?;
@@ -130,6 +139,9 @@ pub struct DeleteMarks {
     pub deleted_to: SequenceNumber,
     /// Events up to this number are deleted permanently. At most `deleted_to`.
     pub removed_to: SequenceNumber,
+    /// If the last atomic write that it stores ends with this number, that event is skipped. Such a placeholder raises the highest
+    /// sequence number, and no reader sees it.
+    pub skipped: SequenceNumber,
 }
 
 impl Write {
@@ -145,7 +157,7 @@ impl Write {
 
     fn check(&self) -> Result<(), Invalid> {
         if let Some(marks) = &self.marks {
-            check_range(marks.deleted_to)?;
+            check_range(marks.deleted_to.max(marks.skipped))?;
             if marks.removed_to > marks.deleted_to {
                 return Err(Invalid::Field { field: "removed_to", reason: "must not exceed deleted_to" });
             }

@@ -4,7 +4,7 @@
 //! consistency with the stored state.
 //!
 //! Invariants
-//! - Rejected commands and retries make no changes.
+//! - Rejected commands and retries change nothing.
 //! - A command changes a journal's head at most once, and before any of its other changes.
 
 mod chain;
@@ -12,14 +12,17 @@ mod claim;
 mod delete;
 mod fencing;
 mod record;
+mod revise;
 mod snapshot;
 mod write;
+
+pub(crate) use write::digest_of;
 
 use crate::batch::Batch;
 use crate::change::{Change, Decision, Head, ShardState};
 use crate::command::Command;
 use crate::ids::{PersistenceId, Timestamp};
-use crate::reply::Reply;
+use crate::reply::{RecordReply, Reply};
 use crate::view::View;
 
 /// A mutable [`View`].
@@ -67,6 +70,10 @@ pub fn decide_into<V: View>(view: &V, command: &Command, moment: Timestamp, buff
         Command::DeleteSnapshot(command) => snapshot::decide_delete_one(view, command).map(with_upload_gc),
         Command::DeleteSnapshots(command) => snapshot::decide_delete_matching(view, command).map(with_upload_gc),
         Command::PutRecord(command) => Ok(record::decide(view.shard(), command)),
+        Command::Revise(command) => revise::decide(view, command),
+        Command::Audit(audit) => {
+            Ok(Decision { reply: Reply::Record(RecordReply::Stored), changes: vec![Change::PutAuditEntry(audit.entry.clone())] })
+        }
     }
 }
 

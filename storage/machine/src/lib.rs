@@ -29,6 +29,7 @@ mod newest;
 mod offset_filter;
 mod origin;
 mod prefetch;
+mod repair;
 mod reply;
 mod slice;
 mod view;
@@ -50,6 +51,7 @@ pub use newest::Newest;
 pub use offset_filter::{FilterMismatch, OffsetFilter};
 pub use origin::{Origin, TimeRange};
 pub use prefetch::{prefetch, prefetch_at};
+pub use repair::{Audit, AuditEntry, AuditKey, EventContent, Repair, Revise, Revision};
 pub use reply::{
     ClaimReply, DeleteReply, DeleteSnapshotsReply, RecordReply, Refusal, Reply, SaveReply, TooMany, WriteOutcome, WriteReply,
     Written,

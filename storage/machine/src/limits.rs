@@ -64,10 +64,15 @@ pub const RECORDS_MAX: usize = 128;
 /// Maximum size of a record. All of a shard's are in memory, and in one row of its state store.
 pub const RECORD_BYTES_MAX: usize = 32 * 1024;
 
+/// Maximum size of an entry of the audit trail.
+pub const AUDIT_ENTRY_BYTES_MAX: usize = 8 * 1024;
+
 /// Maximum number of shards in a cluster. The shard count must be a power of two.
 pub const SHARDS_MAX: u16 = 64;
 
 const _: () = assert!(IMPORT_BYTES_MAX < MESSAGE_BYTES_MAX);
 const _: () = assert!(IMPORT_BYTES_MAX + BATCH_BYTES_TARGET <= BATCH_BYTES_MAX);
+// A repair is no larger than an import.
+const _: () = assert!(ATOMIC_WRITE_BYTES_MAX + 2 * METADATA_BYTES_MAX <= IMPORT_BYTES_MAX);
 const _: () = assert!(SNAPSHOT_CHUNK_BYTES_MAX + METADATA_BYTES_MAX < BATCH_BYTES_TARGET);
 const _: () = assert!(crate::SLICES.is_multiple_of(SHARDS_MAX));

@@ -12,6 +12,7 @@ use crate::command::Criteria;
 use crate::decide::{Store, apply_batch, decide};
 use crate::event::StoredEvent;
 use crate::ids::{JournalId, PersistenceId, Position, SaveId, SequenceNumber};
+use crate::repair::{AuditEntry, AuditKey, Repair};
 use crate::reply::Reply;
 use crate::view::View;
 
@@ -28,6 +29,8 @@ pub struct MemoryStore {
     beginnings: BTreeMap<Position, PersistenceId>,
     snapshots: BTreeMap<(JournalId, SequenceNumber), SnapshotRecord>,
     chunks: BTreeMap<(JournalId, SaveId, u32), Bytes>,
+    repairs: BTreeMap<(JournalId, SequenceNumber), Repair>,
+    audit_trail: BTreeMap<AuditKey, AuditEntry>,
 }
 
 /// One journal in a listing.
@@ -128,10 +131,32 @@ impl MemoryStore {
                 if event.event.sequence_number > to || events.len() == max {
                     return Ok(events);
                 }
-                events.push(event);
+                events.extend(self.repaired(head.journal, event));
             }
         }
         Ok(events)
+    }
+
+    /// An event as readers see it, or `None` if it is skipped.
+    fn repaired(&self, journal: JournalId, mut stored: StoredEvent) -> Option<StoredEvent> {
+        let repair = self.repairs.get(&(journal, stored.event.sequence_number));
+        repair.is_none_or(|repair| repair.apply(&mut stored.event)).then_some(stored)
+    }
+
+    /// The first atomic write of a journal that ends at or after `number`, as it was stored, and its repairs.
+    #[must_use]
+    pub fn write_with_repairs(&self, journal: JournalId, number: SequenceNumber) -> Option<(&StoredWrite, Vec<Repair>)> {
+        let later = self.writes.range((journal, self.write_at_or_before(journal, number))..=(journal, SequenceNumber::MAX));
+        let write = later.map(|(_, write)| write).find(|write| write.last >= number)?;
+        Some((
+            write,
+            self.repairs.range((journal, write.first)..=(journal, write.last)).map(|(_, repair)| repair.clone()).collect(),
+        ))
+    }
+
+    /// The audit trail, oldest first.
+    pub fn audit_trail(&self) -> impl DoubleEndedIterator<Item = &AuditEntry> {
+        self.audit_trail.values()
     }
 
     /// The first sequence number of the atomic write that may contain `from`.
@@ -159,7 +184,7 @@ impl MemoryStore {
                     return Ok(events);
                 }
                 if event.position >= from {
-                    events.push((persistence_id.clone(), event));
+                    events.extend(self.repaired(head.journal, event).map(|event| (persistence_id.clone(), event)));
                 }
             }
         }
@@ -250,6 +275,7 @@ impl MemoryStore {
             self.writes.remove(&(journal, first));
             self.positions.remove(&position);
         }
+        self.repairs.extract_if((journal, SequenceNumber(0))..=(journal, removed_to), |_, _| true).for_each(drop);
     }
 }
 
@@ -266,6 +292,15 @@ impl View for MemoryStore {
 
     fn stored_write(&self, journal: JournalId, first: SequenceNumber) -> Result<Option<StoredWrite>, Infallible> {
         Ok(self.writes.get(&(journal, first)).cloned())
+    }
+
+    fn repaired_digest(
+        &self,
+        journal: JournalId,
+        first: SequenceNumber,
+        last: SequenceNumber,
+    ) -> Result<Option<u128>, Infallible> {
+        Ok(self.repairs.range((journal, first)..=(journal, last)).next().map(|(_, repair)| repair.write_digest))
     }
 
     fn snapshot(&self, journal: JournalId, sequence_number: SequenceNumber) -> Result<Option<SnapshotRecord>, Infallible> {
@@ -312,6 +347,8 @@ impl Store for MemoryStore {
                     self.chunks.remove(&(journal, save_id, index));
                 }
             }
+            Change::PutRepair { journal, repair } => _ = self.repairs.insert((journal, repair.sequence_number), repair),
+            Change::PutAuditEntry(entry) => _ = self.audit_trail.insert(entry.key(), entry),
             Change::PutUpload { .. } | Change::DropUpload { .. } | Change::RaiseVersion(_) | Change::PutRecord { .. } => {}
         }
         Ok(())

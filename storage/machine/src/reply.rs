@@ -25,16 +25,16 @@ pub enum Reply {
     SaveSnapshot(Result<SaveReply, Refusal>),
     /// The reply to either kind of snapshot deletion.
     DeleteSnapshots(Result<DeleteSnapshotsReply, Refusal>),
-    /// The reply to a change of a record.
-    PutRecord(RecordReply),
+    /// The reply to a change of a record, to a repair or undelete, or to an audit entry.
+    Record(RecordReply),
 }
 
-/// The result of a change of a record.
+/// The result of a compare-and-set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordReply {
-    /// The record has the new value, by this attempt or an earlier command.
+    /// The change is stored, by this attempt or an earlier command.
     Stored,
-    /// Rejected: the record is not the one that the sender read.
+    /// Rejected: the record or the journal is not as the sender read it.
     Changed,
     /// Rejected: the shard has no room for another record.
     Full,

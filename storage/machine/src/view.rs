@@ -26,6 +26,18 @@ pub trait View {
     /// If the lookup fails.
     fn stored_write(&self, journal: JournalId, first: SequenceNumber) -> Result<Option<StoredWrite>, Self::Error>;
 
+    /// The [`write_digest`](crate::Repair::write_digest) of any repair in `first..=last`. No number in that range is permanently
+    /// deleted.
+    ///
+    /// # Errors
+    /// If the lookup fails.
+    fn repaired_digest(
+        &self,
+        journal: JournalId,
+        first: SequenceNumber,
+        last: SequenceNumber,
+    ) -> Result<Option<u128>, Self::Error>;
+
     /// The snapshot at one sequence number. Its payload, metadata and writer may be omitted, because the state machine does not
     /// read them.
     ///

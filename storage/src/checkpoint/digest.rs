@@ -17,9 +17,10 @@ use xxhash_rust::xxh3::Xxh3;
 use super::record::Record;
 use super::{Checkpoint, next_rows};
 use crate::blocking::BlockingExt;
+use crate::engine::KeyspaceView;
 use crate::entry::EntryId;
 use crate::keys::{self, Family};
-use crate::store::{ShardStore, StoreError, redacted};
+use crate::store::{ShardStore, StoreError, read_repairs, redacted};
 
 impl ShardStore {
     /// Returns the last applied entry and a hash of the state at that entry. It flushes and reads the whole store, so it costs as
@@ -46,7 +47,7 @@ impl Checkpoint {
             let step = move || {
                 let rows = next_rows(&*view, &from)?;
                 for (key, value) in &rows {
-                    Record::of_row(key, value)?.into_iter().try_for_each(|record| digest.add(record))?;
+                    Record::of_row(key, value)?.into_iter().try_for_each(|record| digest.add(&*view, record))?;
                 }
                 Ok::<_, StoreError>((digest, rows.last().map(|(last, _)| keys::after(last))))
             };
@@ -67,17 +68,20 @@ struct Digest {
     /// Permanent delete watermarks. GC may or may not have removed the rows below them. Heads are scanned before the rows that
     /// need this.
     removed_to: BTreeMap<JournalId, SequenceNumber>,
+    /// For each journal that has repairs, the last one's number.
+    repaired_to: BTreeMap<JournalId, SequenceNumber>,
     /// Writes that straddle the watermark. Chunks are scanned before positions.
     straddling: BTreeSet<(JournalId, SequenceNumber)>,
     buffer: Vec<u8>,
 }
 
 impl Digest {
-    fn add(&mut self, record: Record) -> Result<(), StoreError> {
+    fn add(&mut self, view: &dyn KeyspaceView, record: Record) -> Result<(), StoreError> {
         match record {
             Record::Opening { .. } | Record::Removal(..) => return Ok(()),
             Record::Write(write) if self.is_removed(write.journal, write.last) => return Ok(()),
             Record::Tag(row) if self.is_removed(row.journal, row.sequence_number) => return Ok(()),
+            Record::Repair(journal, repair) if self.is_removed(journal, repair.sequence_number) => return Ok(()),
             // Hashed one by one, because their grouping into rows depends on flush timing. GC eventually collapses deleted ones.
             Record::Positions(writes) => {
                 for write in writes {
@@ -88,14 +92,24 @@ impl Digest {
                 }
                 return Ok(());
             }
-            Record::Write(ref write) if self.is_removed(write.journal, write.first) => {
-                self.straddling.insert((write.journal, write.first));
-                // A purge may or may not have blanked its deleted events.
-                self.put(&Record::Write(redacted(write, self.removed_to[&write.journal])?));
-                return Ok(());
+            Record::Write(ref write) => {
+                let (journal, removed_to) = (write.journal, self.removed_to.get(&write.journal).copied().unwrap_or_default());
+                let repairs = match self.repaired_to.get(&journal) {
+                    Some(to) if write.first <= *to => read_repairs(view, journal, write.first..=write.last, usize::MAX)?,
+                    _ => Vec::new(),
+                };
+                if write.first <= removed_to {
+                    self.straddling.insert((journal, write.first));
+                }
+                // A purge may or may not have blanked its deleted and replaced events.
+                if write.first <= removed_to || !repairs.is_empty() {
+                    self.put(&Record::Write(redacted(write, removed_to, &repairs)?));
+                    return Ok(());
+                }
             }
-            Record::Head(_, ref head) if head.removed_to.0 > 0 => {
-                self.removed_to.insert(head.journal, head.removed_to);
+            Record::Head(_, ref head) => {
+                self.removed_to.extend((head.removed_to.0 > 0).then_some((head.journal, head.removed_to)));
+                self.repaired_to.extend((head.repaired_to.0 > 0).then_some((head.journal, head.repaired_to)));
             }
             _ => {}
         }

@@ -15,8 +15,8 @@ use super::record::Record;
 use crate::blocking::BlockingExt;
 use crate::engine::{EngineError, IoPriority, Keyspace, RunRow};
 use crate::entry::EntryId;
-use crate::keys::chunk;
 use crate::keys::meta::{self, Membership, Meta};
+use crate::keys::{Family, chunk};
 use crate::store::{
     Generation, Inner, InstallLock, ShardStore, StoreError, TimeIndex, chunk_rows, drop_other_generations, make_current,
 };
@@ -395,7 +395,8 @@ impl Builder {
         if let Some(journal) = self.gaps.keys().next() {
             return Err(refused(format!("a write of journal {journal} is missing")));
         }
-        self.rows.extend(self.times.rows_up_to(self.next_position));
+        let time_index_at = self.rows.partition_point(|(key, _)| key[..] < Family::Time.start()[..]);
+        self.rows.splice(time_index_at..time_index_at, self.times.rows_up_to(self.next_position));
         self.times.flushed_end = self.next_position;
         self.ingest()?;
         let meta = self.meta.take().ok_or_else(|| refused("it has no shard metadata"))?;

@@ -2,8 +2,8 @@
 
 use bytes::{Buf, Bytes};
 use cairn_machine::{
-    Beginning, DecodeError, Head, JournalId, PersistenceId, Position, SaveId, SequenceNumber, ShardId, SnapshotRecord,
-    StoredWrite,
+    AuditEntry, Beginning, DecodeError, Head, JournalId, PersistenceId, Position, Repair, SaveId, SequenceNumber, ShardId,
+    SnapshotRecord, StoredWrite,
 };
 use uuid::Uuid;
 
@@ -11,7 +11,8 @@ use crate::keys::meta::Meta;
 use crate::keys::position::WriteRef;
 use crate::keys::tag::TagRow;
 use crate::keys::{
-    Family, beginning, chunk, head, malformed, meta, name, position, removal, snapshot, snapshot_chunk, tag, varint,
+    Family, audit, beginning, chunk, head, malformed, meta, name, position, removal, repair, snapshot, snapshot_chunk, tag,
+    varint,
 };
 
 /// One record. The kind numbers are part of the wire format and are never reused.
@@ -39,6 +40,10 @@ pub(super) enum Record {
     Removal(JournalId, SequenceNumber),
     /// 11
     Beginning(Beginning),
+    /// 12
+    Repair(JournalId, Repair),
+    /// 13
+    Audit(AuditEntry),
 }
 
 impl Record {
@@ -60,6 +65,8 @@ impl Record {
             Family::Removal => Self::Removal(removal::decode_key(key)?, removal::decode(value)?),
             Family::Beginning => Self::Beginning(beginning::decode(key, value)?),
             Family::Time => return Ok(Vec::new()),
+            Family::Repair => Self::Repair(repair::decode_key(key)?.0, Repair::decode(value)?),
+            Family::Audit => Self::Audit(AuditEntry::decode(value)?),
         };
         Ok(vec![record])
     }
@@ -77,6 +84,8 @@ impl Record {
             Self::SnapshotChunk { journal, save_id, index, bytes } => (snapshot_chunk::key(journal, save_id, index), bytes),
             Self::Removal(journal, to) => (removal::key(journal), removal::encode(to)),
             Self::Beginning(found) => beginning::encode(&found),
+            Self::Repair(journal, found) => repair::row(journal, &found),
+            Self::Audit(entry) => audit::row(&entry),
         })
     }
 
@@ -151,6 +160,15 @@ impl Record {
                 out.extend_from_slice(found.persistence_id.as_bytes());
                 11
             }
+            Self::Repair(journal, found) => {
+                varint::put(out, journal.0);
+                found.encode(out);
+                12
+            }
+            Self::Audit(entry) => {
+                entry.encode(out);
+                13
+            }
         }
     }
 
@@ -201,6 +219,8 @@ impl Record {
                 let position = Position(varint::take(&mut content, WHAT)?);
                 return Ok(Self::Beginning(Beginning { persistence_id: persistence_id(content)?, position }));
             }
+            12 => return Ok(Self::Repair(JournalId(varint::take(&mut content, WHAT)?), Repair::decode(&content)?)),
+            13 => return Ok(Self::Audit(AuditEntry::decode(&content)?)),
             _ => return Err(malformed("checkpoint record: unknown kind")),
         };
         if content.has_remaining() { Err(malformed(WHAT)) } else { Ok(record) }
@@ -237,7 +257,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_decode_or_are_rejected(kind in 0..13u8, content: Vec<u8>) {
+        fn arbitrary_bytes_decode_or_are_rejected(kind in 0..15u8, content: Vec<u8>) {
             let mut bytes = vec![kind];
             varint::put_bytes(&mut bytes, &content);
             if let Ok(record) = Record::decode(&mut Bytes::from(bytes)) {

@@ -5,7 +5,7 @@
 //! | 1 | `meta` | nothing | applied entry, membership, shard state | replaced by each flush |
 //! | 2 | `head` | persistence id | `Head` | replaced when it changed |
 //! | 3 | `name` | journal | persistence id | once |
-//! | 4 | `chunk` | journal, last sequence number, flags | atomic writes | once; deleted below `removed_to` |
+//! | 4 | `chunk` | journal, last sequence number, flags | atomic writes | once; deleted below `removed_to`; blanked by a purge |
 //! | 5 | `position` | last position | the write at each position | once; adjacent deleted writes are collapsed |
 //! | 6 | `tag` | tag, position | journal, sequence number | once; deleted with its event |
 //! | 7 | `snapshot` | journal, sequence number | `SnapshotRecord` | replaced, deleted |
@@ -13,6 +13,8 @@
 //! | 9 | `removal` | journal | sequence number up to which GC is pending | replaced, deleted |
 //! | 10 | `beginning` | position of a journal's first event | persistence id | once |
 //! | 11 | `time` | row number | ranges of event times | the last one is replaced by each flush |
+//! | 12 | `repair` | journal, sequence number | `Repair` | replaced; deleted by a purge below `removed_to` |
+//! | 13 | `audit` | time, digest | `AuditEntry` | once |
 //!
 //! Invariants
 //! - Integers are big-endian, so keys sort numerically.
@@ -20,6 +22,7 @@
 //! - Chunks and position records are keyed by their *last* number. The record that holds number n is then the first at or above
 //!   n, so a replay is one seek and a forward scan.
 
+pub(crate) mod audit;
 pub(crate) mod beginning;
 pub mod chunk;
 pub mod head;
@@ -27,6 +30,7 @@ pub mod meta;
 pub(crate) mod name;
 pub mod position;
 pub(crate) mod removal;
+pub(crate) mod repair;
 mod row_buffer;
 pub mod snapshot;
 pub(crate) mod snapshot_chunk;
@@ -65,11 +69,15 @@ pub enum Family {
     Beginning = 10,
     /// `time`
     Time = 11,
+    /// `repair`
+    Repair = 12,
+    /// `audit`
+    Audit = 13,
 }
 
 impl Family {
     /// Every family, in key order.
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 13] = [
         Self::Meta,
         Self::Head,
         Self::Name,
@@ -81,6 +89,8 @@ impl Family {
         Self::Removal,
         Self::Beginning,
         Self::Time,
+        Self::Repair,
+        Self::Audit,
     ];
 
     /// The family of a key, or `None` if its first byte is unknown.
@@ -181,13 +191,13 @@ mod tests {
     #[test]
     fn family_ordinals_are_stable() {
         let ordinals: Vec<u8> = Family::ALL.iter().map(|family| *family as u8).collect();
-        assert_eq!(ordinals, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11]);
+        assert_eq!(ordinals, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13]);
         for family in Family::ALL {
             assert_eq!(Family::of(&family.start()), Some(family));
         }
         assert_eq!(Family::of(&[]), None);
         assert_eq!(Family::of(&[0]), None);
-        assert_eq!(Family::of(&[12]), None);
+        assert_eq!(Family::of(&[14]), None);
     }
 
     #[test]

@@ -8,7 +8,7 @@ mod entry;
 pub(super) mod observer;
 pub(super) mod state_machine;
 
-use std::cell::Cell;
+use std::cell::{Cell, LazyCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
@@ -20,6 +20,7 @@ use cairn_machine::{
 };
 
 use super::error::StoreError;
+use super::read::repairs::read_repairs;
 use super::state::State;
 use crate::engine::{KeyspaceView, Scan};
 use crate::heads::Guess;
@@ -43,6 +44,8 @@ pub(crate) enum Lookup {
     Head(PersistenceId),
     /// The write at a sequence number, to be compared with a write of the given body length.
     Write(JournalId, SequenceNumber, usize),
+    /// The digest in any repair of an inclusive range.
+    RepairedDigest(JournalId, SequenceNumber, SequenceNumber),
     Snapshot(JournalId, SequenceNumber),
     /// All snapshots that any deletion in the batch covers.
     Snapshots(JournalId, SnapshotsRead),
@@ -66,6 +69,7 @@ type Snapshots = BTreeMap<SequenceNumber, SnapshotRecord>;
 pub(crate) struct Loaded {
     heads: BTreeMap<PersistenceId, Option<Head>>,
     writes: BTreeMap<(JournalId, SequenceNumber, usize), Option<StoredWrite>>,
+    repaired_digests: BTreeMap<(JournalId, SequenceNumber, SequenceNumber), Option<u128>>,
     snapshot_at: BTreeMap<(JournalId, SequenceNumber), Option<SnapshotRecord>>,
     snapshots: BTreeMap<JournalId, (RangeInclusive<SequenceNumber>, Snapshots)>,
     chunks: BTreeMap<(JournalId, SaveId), bool>,
@@ -121,6 +125,9 @@ impl Loaded {
                     let write = read_write(keyspace, journal, first, &mut chunk)?.map(|write| comparable(write, body_bytes));
                     self.writes.insert((journal, first, body_bytes), write);
                 }
+                Lookup::RepairedDigest(journal, first, last) => {
+                    self.repaired_digests.insert((journal, first, last), read_repaired_digest(keyspace, journal, first, last)?);
+                }
                 Lookup::Snapshot(journal, number) => {
                     self.snapshot_at.insert((journal, number), read_snapshot(keyspace, journal, number)?);
                 }
@@ -151,6 +158,7 @@ impl Loaded {
         match wanted {
             Lookup::Head(persistence_id) => self.heads.contains_key(persistence_id),
             Lookup::Write(journal, first, body_bytes) => self.writes.contains_key(&(*journal, *first, *body_bytes)),
+            Lookup::RepairedDigest(journal, first, last) => self.repaired_digests.contains_key(&(*journal, *first, *last)),
             Lookup::Snapshot(journal, number) => self.snapshot_at.contains_key(&(*journal, *number)),
             Lookup::Snapshots(journal, read) => self.snapshots_covering(*journal, read.from, read.to).is_some(),
             Lookup::Chunks(journal, save_id) => self.chunks.contains_key(&(*journal, *save_id)),
@@ -188,6 +196,15 @@ fn read_write(
         *chunk = read_chunk(keyspace, journal, first)?.unwrap_or_default();
     }
     Ok(chunk.iter().find(|write| write.first == first).cloned())
+}
+
+fn read_repaired_digest(
+    keyspace: &dyn KeyspaceView,
+    journal: JournalId,
+    first: SequenceNumber,
+    last: SequenceNumber,
+) -> Result<Option<u128>, StoreError> {
+    Ok(read_repairs(keyspace, journal, first..=last, 1)?.first().map(|repair| repair.write_digest))
 }
 
 fn read_snapshot(
@@ -261,6 +278,7 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: Vec<G
     // A save that is no longer in the head's recent saves is detected by looking up its chunks.
     let may_be_forgotten = |head: &Head| head.saves.0 + saves as u64 > RECENT_SAVES_MAX as u64;
     let mut deleted = Deleted::default();
+    let has_repairs = LazyCell::new(|| batch.commands.iter().any(may_repair));
     for (index, command) in batch.commands.iter().enumerate() {
         let persistence_id = command.persistence_id();
         let head = match state.head_with_hint(persistence_id, guesses.get(index).copied().unwrap_or_default()) {
@@ -287,12 +305,14 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: Vec<G
             want(Lookup::Chunks(head.journal, save_id));
         }
         match command {
-            Command::Write(write) => want_writes(state, head, write, &mut want),
+            Command::Write(write) => want_writes(state, head, write, || *has_repairs, &mut want),
             Command::Claim(_)
             | Command::DeleteTo(_)
             | Command::SnapshotChunk(_)
             | Command::AbortUpload(_)
-            | Command::PutRecord(_) => {}
+            | Command::PutRecord(_)
+            | Command::Revise(_)
+            | Command::Audit(_) => {}
             _ if head.snapshots == 0 => {
                 plan.without_snapshots.insert(head.journal);
             }
@@ -326,7 +346,11 @@ impl Deleted {
     }
 }
 
-fn want_writes(state: &State, head: &Head, write: &Write, want: &mut impl FnMut(Lookup)) {
+fn may_repair(command: &Command) -> bool {
+    matches!(command, Command::Revise(_) | Command::Write(Write { marks: Some(_), .. }))
+}
+
+fn want_writes(state: &State, head: &Head, write: &Write, batch_repairs: impl Fn() -> bool, want: &mut impl FnMut(Lookup)) {
     for atomic_write in &write.atomic_writes {
         let first = atomic_write.first();
         if first > head.highest {
@@ -336,6 +360,9 @@ fn want_writes(state: &State, head: &Head, write: &Write, want: &mut impl FnMut(
         let is_in_memory = state.previous(head.journal).is_some_and(|previous| first > previous);
         if !is_in_memory && first > head.removed_to {
             want(Lookup::Write(head.journal, first, atomic_write.body().len()));
+            if first <= head.repaired_to || batch_repairs() {
+                want(Lookup::RepairedDigest(head.journal, first, atomic_write.last()));
+            }
         }
     }
 }
@@ -396,6 +423,11 @@ impl<'a> ApplyView<'a> {
         journal >= self.journals_before
     }
 
+    /// Whether a write that starts at `first`, and its repairs, can only be in memory.
+    fn is_unflushed(&self, journal: JournalId, first: SequenceNumber) -> bool {
+        self.is_new(journal) || self.state.previous(journal).is_some_and(|previous| first > previous)
+    }
+
     fn had_no_snapshots(&self, journal: JournalId) -> bool {
         self.is_new(journal) || self.plan.without_snapshots.contains(&journal)
     }
@@ -441,7 +473,7 @@ impl View for ApplyView<'_> {
         if let Some(write) = self.state.write_at(journal, first) {
             return Ok(Some(write.clone()));
         }
-        if self.is_new(journal) || self.state.previous(journal).is_some_and(|previous| first > previous) {
+        if self.is_unflushed(journal, first) {
             return Ok(None);
         }
         // Prefer the copy that kept its body.
@@ -449,6 +481,22 @@ impl View for ApplyView<'_> {
         match loaded.max_by_key(|write| write.as_ref().map(|write| write.body.len())) {
             Some(write) => Ok(write.clone()),
             None => read_write(self.unplanned_read(), journal, first, &mut Vec::new()),
+        }
+    }
+
+    fn repaired_digest(
+        &self,
+        journal: JournalId,
+        first: SequenceNumber,
+        last: SequenceNumber,
+    ) -> Result<Option<u128>, StoreError> {
+        let in_memory = self.state.repairs(journal, first, last).next().map(|repair| repair.write_digest);
+        if in_memory.is_some() || self.is_unflushed(journal, first) {
+            return Ok(in_memory);
+        }
+        match self.loaded.repaired_digests.get(&(journal, first, last)) {
+            Some(digest) => Ok(*digest),
+            None => read_repaired_digest(self.unplanned_read(), journal, first, last),
         }
     }
 
@@ -517,6 +565,8 @@ impl Store for ApplyView<'_> {
             Change::DropSnapshot { journal, sequence_number } => active.drop_snapshot(journal, sequence_number),
             Change::PutChunk { journal, save_id, index, bytes } => active.put_chunk(journal, save_id, index, bytes),
             Change::DropChunks { journal, save_id, chunks } => active.drop_chunks(journal, save_id, chunks),
+            Change::PutRepair { journal, repair } => active.put_repair(journal, repair),
+            Change::PutAuditEntry(entry) => active.put_audit_entry(entry),
             // These are part of the shard state, which is written as a whole.
             Change::PutUpload { .. } | Change::DropUpload { .. } | Change::RaiseVersion(_) | Change::PutRecord { .. } => {}
         }

@@ -8,7 +8,7 @@ mod heads;
 pub(super) mod journal;
 pub(super) mod prefixes;
 
-use cairn_machine::{PersistenceId, Slice};
+use cairn_machine::{PersistenceId, SequenceNumber, Slice};
 
 use super::read::Watermarks;
 use super::read::changed::SortedRuns;
@@ -28,8 +28,8 @@ pub(crate) struct Caches {
     pub(crate) chunks: ChunkCache,
     pub(crate) heads: RecentHeads,
     pub(crate) names: JournalCache<PersistenceId, NAMES_CACHED_MAX>,
-    /// Of heads that are not in memory, each with the index of the last flushed entry when it was read.
-    pub(crate) watermarks: JournalCache<(u64, Watermarks), NAMES_CACHED_MAX>,
+    /// With `repaired_to`, of heads that are not in memory. Each has the index of the last flushed entry when it was read.
+    pub(crate) watermarks: JournalCache<(u64, (Watermarks, SequenceNumber)), NAMES_CACHED_MAX>,
     pub(crate) slices: JournalCache<Slice, SLICES_CACHED_MAX>,
     pub(crate) prefixes: PrefixCache,
     pub(crate) sorted_runs: SortedRuns,

@@ -380,7 +380,7 @@ fn write(frozen: &Frozen, time_rows: Vec<RunRow>, keyspace: &dyn Keyspace) -> Re
     let run = Run::new(frozen, keyspace)?;
     let rows_removed = run.rows_removed(keyspace);
     let (mut rows, mut bytes) = (0, 0);
-    keyspace.ingest(&mut run.rows().chain(time_rows).inspect(|(key, value)| {
+    keyspace.ingest(&mut run.rows(time_rows).inspect(|(key, value)| {
         rows += 1;
         bytes += (key.len() + value.as_ref().map_or(0, |value| value.len())) as u64;
     }))?;

@@ -1,19 +1,25 @@
-//! Purge: removes the bytes of permanently deleted events and deleted snapshots from the state store's files, on demand.
+//! Purge: removes the bytes of permanently deleted events, replaced events and deleted snapshots from the state store's files.
 //!
 //! [Tombstone GC](super::gc) only reclaims space, and only when that pays off. A purge first removes the deleted events from the
 //! rows, then has the engine rewrite its files. Each step is an ordinary ingestion or compaction, so a crash loses nothing.
 //!
 //! Invariants
-//! - The logical state does not change: no read, reply, state hash or digest differs afterwards.
+//! - The logical state does not change: no read, reply, state hash or digest differs afterwards. Only the original of a
+//!   replaced event can no longer be inspected.
 //! - No reader sees a [`redacted`] event. Rows change only up to a durable watermark, and only after the reads that may have
 //!   seen an older one have ended.
 
+mod repairs;
+
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_machine::{AtomicWrite, Bodies, Event, JournalId, PersistenceId, SaveId, SequenceNumber, StoredWrite, Upload};
+use cairn_machine::{
+    AtomicWrite, Bodies, Event, EventContent, JournalId, PersistenceId, Repair, SaveId, SequenceNumber, StoredWrite, Upload,
+};
 use tokio::time::{Instant, sleep};
 
 use super::flush::stall_for_compaction;
@@ -34,7 +40,7 @@ const READERS_WAIT_MAX: Duration = Duration::from_secs(30);
 const READERS_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl ShardStore {
-    /// Flushes, then removes every event that is permanently deleted so far from the rows. [`Self::purge_files`] must follow.
+    /// Flushes, then removes every event that is permanently deleted or replaced so far from the rows. [`Self::purge_files`] must follow.
     ///
     /// # Errors
     /// [`StoreError`]
@@ -113,37 +119,42 @@ impl Inner {
                 return Ok(CompactionOutcome::Busy);
             }
             while queue.journals() > 0 {
-                if let Some(ended) = self.purge_step(&keyspace, &mut queue).await? {
-                    return Ok(ended);
+                let (removals, rows_max) = (queue.next(STEP_JOURNALS_MAX), self.settings.reclaim_rows_max);
+                let step = move |keyspace: &dyn Keyspace| events::step(keyspace, removals, rows_max, Workload::Purge);
+                match self.purge_step(&keyspace, step).await? {
+                    ControlFlow::Continue(step) => queue.done(&step),
+                    ControlFlow::Break(ended) => return Ok(ended),
                 }
             }
         }
-        Ok(CompactionOutcome::Done)
+        self.purge_repairs(&keyspace).await
     }
 
-    /// Returns the outcome of the purge if it cannot continue.
-    async fn purge_step(&self, keyspace: &Arc<dyn Keyspace>, queue: &mut Queue) -> Result<Option<CompactionOutcome>, StoreError> {
+    /// Runs a blocking step that changes rows. Breaks with the outcome of the purge if that cannot continue.
+    async fn purge_step<T: Send + 'static>(
+        &self,
+        keyspace: &Arc<dyn Keyspace>,
+        step: impl FnOnce(&dyn Keyspace) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<ControlFlow<CompactionOutcome, T>, StoreError> {
         let engine = Arc::clone(&self.engine);
         let (free_bytes, free_bytes_min) =
             (self.blocking.run(move || engine.free_bytes()).await?, self.settings.install_free_bytes_min);
         if free_bytes < free_bytes_min {
             let reason = format!("not enough disk space: it needs {free_bytes_min} bytes, but only {free_bytes} bytes are free");
-            return Ok(Some(CompactionOutcome::Postponed { reason }));
+            return Ok(ControlFlow::Break(CompactionOutcome::Postponed { reason }));
         }
         stall_for_compaction(self).await;
         let flush_lock = self.flush_lock().await;
         self.check()?;
         if !Arc::ptr_eq(keyspace, &self.keyspace()) {
-            return Ok(Some(CompactionOutcome::Busy));
+            return Ok(ControlFlow::Break(CompactionOutcome::Busy));
         }
-        let (keyspace, removals, rows_max) =
-            (Arc::clone(keyspace), queue.next(STEP_JOURNALS_MAX), self.settings.reclaim_rows_max);
+        let keyspace = Arc::clone(keyspace);
         let step = self.blocking.run_in_background(move || {
             let _flush_lock = flush_lock;
-            events::step(&*keyspace, removals, rows_max, Workload::Purge)
+            step(&*keyspace)
         });
-        queue.done(&step.await?);
-        Ok(None)
+        step.await.map(ControlFlow::Continue)
     }
 }
 
@@ -168,14 +179,19 @@ fn read_name(keyspace: &dyn Keyspace, journal: JournalId) -> Result<PersistenceI
     Ok(name::decode(&value.ok_or_else(|| StoreError::corrupt(format!("the name of journal {journal} is missing")))?)?)
 }
 
-/// A write whose events up to `to` have nothing but their sequence numbers. Dropping those events instead would change the
-/// write's first sequence number and position, which readers see and position records refer to.
-pub(crate) fn redacted(write: &StoredWrite, to: SequenceNumber) -> Result<StoredWrite, StoreError> {
+/// A write whose events up to `to` have nothing but their sequence numbers, and whose replaced events have no content. Dropping
+/// events instead would change the write's first sequence number and position, which readers see and position records refer to.
+pub(crate) fn redacted(write: &StoredWrite, to: SequenceNumber, repairs: &[Repair]) -> Result<StoredWrite, StoreError> {
     let mut events = AtomicWrite::decode_events(write.first, write.count, &write.body)?;
     let mut origins = write.atomic_write().origins()?;
     for (index, event) in events.iter_mut().take_while(|event| event.sequence_number <= to).enumerate() {
         *event = Event { sequence_number: event.sequence_number, ..Event::default() };
         origins.get_mut(index).map(std::mem::take);
+    }
+    for event in &mut events {
+        if Repair::find(repairs, event.sequence_number).is_some_and(|repair| repair.content.is_some()) {
+            EventContent::default().put_into(event);
+        }
     }
     let invalid = |error| StoreError::corrupt(format!("write {} of journal {}: {error}", write.first, write.journal));
     let blanked = AtomicWrite::with_origins(&events, &origins, &mut Bodies::default()).map_err(invalid)?;

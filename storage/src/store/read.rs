@@ -3,6 +3,7 @@
 //! No lock or view is held between pages. Memory is read before the engine, so data that a flush moves in between is seen in both
 //! and deduplicated, and never missed.
 
+mod audit_trail;
 mod backward;
 mod beginnings;
 pub(super) mod changed;
@@ -10,6 +11,7 @@ mod events;
 mod journals;
 mod positions;
 pub(super) mod queue;
+pub(super) mod repairs;
 mod snapshots;
 
 use std::sync::Arc;
@@ -20,6 +22,7 @@ pub use beginnings::BeginningsPage;
 pub use events::{Replay, ReplayPage, Watermarks};
 pub use journals::JournalsPage;
 pub use positions::{PositionedEvent, PositionedEvents, PositionsPage, PositionsRead};
+pub use repairs::RepairedWrite;
 pub use snapshots::SnapshotsPage;
 
 use super::watches::{EventFilter, EventWatch};

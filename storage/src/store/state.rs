@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_machine::{
-    DecodeError, Head, JournalId, PersistenceId, Position, SaveId, SequenceNumber, ShardState, SnapshotRecord, StoredWrite,
-    prefetch,
+    DecodeError, Head, JournalId, PersistenceId, Position, Repair, SaveId, SequenceNumber, ShardState, SnapshotRecord,
+    StoredWrite, prefetch,
 };
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -217,6 +217,12 @@ impl State {
     pub(crate) fn first_position(&self) -> Position {
         let first = self.memtables().rev().find_map(Memtable::first_position);
         first.unwrap_or(self.shard().next_position)
+    }
+
+    /// A journal's repairs in memory within an inclusive range. Of several for one event, the last is current.
+    pub(crate) fn repairs(&self, journal: JournalId, from: SequenceNumber, to: SequenceNumber) -> impl Iterator<Item = &Repair> {
+        let repairs = self.memtables().rev().flat_map(move |memtable| memtable.repairs.range((journal, from)..=(journal, to)));
+        repairs.map(|(_, repair)| repair)
     }
 
     /// A snapshot's state in memory. `Some(None)` means deleted, and `None` means that the engine must be read.

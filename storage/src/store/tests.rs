@@ -14,4 +14,5 @@ mod purge;
 mod read_races;
 mod reading;
 mod repair;
+mod revisions;
 mod space;

@@ -124,7 +124,8 @@ as_generated! {
     BaseRequest, BaseResponse, EntriesRequest, EntriesResponse, MarkRequest, MarkResponse, ShardPoint,
     ConsumeRequest, ConsumeResponse, CreateGroupRequest, CreateGroupResponse, DeleteGroupRequest, GroupChanged, ListGroupsRequest,
     ListGroupsResponse, RetryParkedRequest, RetryParkedResponse, SeekGroupRequest, SkipEventRequest, UpdateGroupRequest,
-    PruneRequest, PruneResponse, StatsRequest, StatsResponse,
+    PruneRequest, PruneResponse, StatsRequest, StatsResponse, InspectRequest, InspectResponse, RepairRequest, RepairResponse,
+    UndeleteRequest, UndeleteResponse, RecordDeletionRequest, RecordDeletionResponse, ListAuditRequest, ListAuditResponse,
 }
 
 /// A protobuf codec that enforces [`MESSAGE_ELEMENTS_BYTES_MAX`] before decoding.

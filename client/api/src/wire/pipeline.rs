@@ -92,6 +92,9 @@ pub struct ImportRequest {
     /// Events up to this number are deleted permanently.
     #[prost(int64, tag = "4")]
     pub removed_to: i64,
+    /// The last event is skipped in the same step if it has this number.
+    #[prost(int64, tag = "5")]
+    pub skipped: i64,
 }
 
 /// `cairn.v1.WriteRequest`, with its strings and atomic writes left undecoded.

@@ -200,7 +200,7 @@ impl Router {
             return Ok(relay.clone());
         }
         let address = Address { host_and_port: map.endpoints()[index].clone(), is_advertised: false };
-        let headers = Headers { cluster: map.cluster(), forward: true, token: self.token.clone() };
+        let headers = Headers { cluster: map.cluster(), forward: true, token: self.token.clone(), reason: self.reason.clone() };
         let never_deposed: IsDeposed = Arc::new(|| std::future::ready(false).boxed());
         let relay = Node::new(&address, &self.connector, &headers, self.attempt_timeout, never_deposed)
             .map_err(|error| Failed::NotSent(error.to_string()))?;

@@ -9,7 +9,8 @@ use futures::future::join_all;
 
 use super::join_check::probe_at;
 use super::steps::Steps;
-use super::{Changes, refresh_members, unsafe_change};
+use super::{Changes, Entry, refresh_members, unsafe_change};
+use crate::core::audit::Author;
 use crate::core::status::member;
 use crate::core::{Core, Shard};
 use crate::settings::is_loopback;
@@ -20,17 +21,29 @@ const NO_QUORUM_REMEDY: &str = "if a majority of the nodes has moved, restart ea
 
 impl Changes {
     /// Records the addresses that the member at `peer_address` advertises.
-    pub(crate) async fn set_address(&self, node_id: NodeId, peer_address: String) -> Result<ChangeResponse, Failure> {
-        self.run_exclusive(move |core, mut steps| async move {
-            let node = probe_at(&core, &peer_address).await?.node;
-            if node.node_id != node_id {
-                return Err(unsafe_change(format!("the node at {peer_address} is node {}, not node {node_id}", node.node_id)));
-            }
-            let shards = shards_with(&core, node_id).await?;
-            check_against_others(&core, &node).await?;
-            record(&shards, &node, &mut steps).await?;
-            Ok(steps.response())
-        })
+    pub(crate) async fn set_address(
+        &self,
+        author: Author,
+        node_id: NodeId,
+        peer_address: String,
+    ) -> Result<ChangeResponse, Failure> {
+        let detail = format!("node {node_id} to {peer_address}");
+        self.run_audited(
+            Entry { author, action: "cluster set-address", detail, leaving: None, successor: None },
+            move |core, mut steps| async move {
+                let node = probe_at(&core, &peer_address).await?.node;
+                if node.node_id != node_id {
+                    return Err(unsafe_change(format!(
+                        "the node at {peer_address} is node {}, not node {node_id}",
+                        node.node_id
+                    )));
+                }
+                let shards = shards_with(&core, node_id).await?;
+                check_against_others(&core, &node).await?;
+                record(&shards, &node, &mut steps).await?;
+                Ok(steps.response())
+            },
+        )
         .await
     }
 }

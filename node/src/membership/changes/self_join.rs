@@ -21,6 +21,7 @@ use super::join_check::{
 use super::steps::Steps;
 use super::{Changes, add_learner_everywhere, await_failure_detection, refresh_members, unsafe_change};
 use crate::core::Core;
+use crate::core::audit::Author;
 
 const REJOIN_REMEDY: &str = "to add it again, stop it and empty its data directory";
 
@@ -75,6 +76,10 @@ impl Changes {
         let take_over = move |core: Arc<Core>, mut steps: Steps| async move {
             let former = former_selves(&core, &node).await?;
             unless_gone(&core, &node, take_over(&core, &node, &former, &mut steps)).await?;
+            if steps.has_changed_shards {
+                let replaced = String::from_iter(former.iter().map(|old| format!(", in place of node {old}")));
+                Author::default().record(&core, "node join", "", &format!("{node} at its own request{replaced}")).await;
+            }
             Ok(steps.response())
         };
         Self::new(core).run_exclusive(take_over).await.map(drop)

@@ -205,7 +205,7 @@ impl Candidacy<'_> {
             peers: listed.clone(),
             ..DiscoverResponse::default()
         };
-        let service = CandidateService::new(response, mode, cluster.id);
+        let service = CandidateService::new(response, mode, cluster.id, self.components.state_machine.version());
         let request = DiscoverRequest { cluster_name, process_id: self.random.random_range(1..=u64::MAX), ..Default::default() };
         Ok(Poller { mode, own, past, is_empty, listed, node_ids, request, service, connector, started: Instant::now() })
     }

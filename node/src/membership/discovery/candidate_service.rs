@@ -48,12 +48,13 @@ pub(super) struct CandidateService {
     mode: Mode,
     /// The node's `cluster.id`.
     name: Uuid,
+    state_machine_version: u16,
 }
 
 impl CandidateService {
-    pub(super) fn new(response: DiscoverResponse, mode: Mode, name: Uuid) -> Self {
+    pub(super) fn new(response: DiscoverResponse, mode: Mode, name: Uuid, state_machine_version: u16) -> Self {
         let shared = Shared { response, callers: BTreeSet::new(), members: BTreeMap::new(), news: 0, called_by: None };
-        Self { shared: Arc::new(Mutex::new(shared)), mode, name }
+        Self { shared: Arc::new(Mutex::new(shared)), mode, name, state_machine_version }
     }
 
     /// The cluster of this node's `cluster.id` that has probed it as a joining node, or called it as an initial member.
@@ -99,7 +100,7 @@ impl Interceptor for CandidateService {
                 self.note_cluster(cluster);
                 Status::unavailable("it has an empty data directory")
             }
-            (Mode::Peers, _) | (_, true) => Status::unavailable("it has no node id in this cluster yet"),
+            (Mode::Peers, _) | (_, true) => PeerCall::refusal(self.state_machine_version),
             (Mode::Founders, false) => Status::permission_denied(
                 "it is empty, and configured to bootstrap a cluster: mount its disk, or, to add it as a new node, remove \
                  cluster.founders and set cluster.join",
@@ -155,7 +156,7 @@ mod tests {
             if let Some(sent) = sent {
                 probe.metadata_mut().insert("cairn-shards", sent.parse().expect("is ASCII"));
             }
-            let mut service = CandidateService::new(DiscoverResponse::default(), Mode::Join, id);
+            let mut service = CandidateService::new(DiscoverResponse::default(), Mode::Join, id, 1);
             service.call(probe).expect_err("it has no identity yet");
             assert_eq!(service.called_by(), Some(CallingCluster { id, shards }), "{sent:?}");
         }

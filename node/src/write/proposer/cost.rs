@@ -58,7 +58,9 @@ pub(super) fn of(item: &Item, target: &dyn Target) -> usize {
             | Command::AbortUpload(_)
             | Command::SaveSnapshot(_)
             | Command::DeleteSnapshot(_)
-            | Command::PutRecord(_) => 0,
+            | Command::PutRecord(_)
+            | Command::Revise(_)
+            | Command::Audit(_) => 0,
         }
 }
 

@@ -112,6 +112,12 @@ fn table(id: &str) -> Vec<Row> {
         row("Maintenance/Stats", None, READ, v1::StatsRequest { persistence_id_prefix: "app|".into(), ..Default::default() }),
         row("Maintenance/Stats", None, READ_ANYWHERE, ()),
         row("Maintenance/Prune", None, DELETE, prune),
+        // `repairs.rs` checks the grants on the id.
+        row("Maintenance/Inspect", None, ADMIN, ()),
+        row("Maintenance/Repair", None, ADMIN, ()),
+        row("Maintenance/Undelete", None, ADMIN, ()),
+        row("Maintenance/ListAudit", None, ADMIN, ()),
+        row("Maintenance/RecordDeletion", None, DELETE, about!(RecordDeletionRequest {})),
         row("Cluster/Status", None, AnyPrincipal, ()),
         row("Cluster/Add", None, ADMIN, ()),
         row("Cluster/Remove", None, ADMIN, v1::RemoveRequest { node_id: 99 }),

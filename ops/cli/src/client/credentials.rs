@@ -41,6 +41,9 @@ pub struct Credentials {
     /// From `CAIRN_TOKEN`. It has no flag, because all users of a machine can see those.
     #[arg(skip)]
     pub token: Secret,
+    /// From `--reason`. It goes with every request, as the token does.
+    #[arg(skip)]
+    pub reason: Option<String>,
     /// An address was given with `https://`.
     #[arg(skip)]
     is_https: bool,
@@ -97,7 +100,7 @@ impl Credentials {
     /// # Errors
     /// If the options contradict each other.
     pub fn builder(&self) -> Result<Builder, Error> {
-        let mut builder = Cairn::builder();
+        let mut builder = self.reason.iter().fold(Cairn::builder(), Builder::reason);
         let has_token = self.has_token();
         match self.tls()? {
             Some(tls) => builder = builder.tls(tls),

@@ -11,6 +11,7 @@ use cairn_machine::{NodeId, ShardId};
 use clap::Subcommand;
 
 use crate::client::cluster::connect;
+use crate::commands::audit;
 use crate::global_options::GlobalOptions;
 use crate::output::Format;
 use crate::text::values;
@@ -34,19 +35,20 @@ pub enum ClusterCommand {
         check: bool,
     },
     /// Add a node that was started with --join.
-    #[command(after_help = JOIN_HELP)]
+    #[command(after_help = JOIN_HELP, arg = audit::reason())]
     Add {
         /// Peer address of the joining node (HOST:PORT).
         #[arg(value_name = "PEER", value_parser = values::address)]
         peer_address: String,
     },
     /// Remove a node, unless the cluster would lose its quorum.
+    #[command(arg = audit::reason())]
     Remove {
         /// Id of the node to remove.
         node_id: u64,
     },
     /// Replace a lost or wiped node with one started with --join.
-    #[command(after_help = JOIN_HELP)]
+    #[command(after_help = JOIN_HELP, arg = audit::reason())]
     Replace {
         /// Id of the node to replace.
         node_id: u64,
@@ -57,6 +59,7 @@ pub enum ClusterCommand {
     /// Record the new addresses of a node that has moved.
     #[command(after_help = "Restart the node at its new addresses first. If a majority has moved, start\n\
                             every node with addresses.overrides set to the new peer addresses.")]
+    #[command(arg = audit::reason())]
     SetAddress {
         /// Id of the node that moved.
         node_id: u64,
@@ -74,9 +77,10 @@ pub enum ClusterCommand {
         #[arg(long, value_name = "N")]
         shard: Option<u16>,
     },
-    /// Erase deleted events and snapshots from every node's files.
-    #[command(after_help = "Returns when they are gone, and fails if any may remain. Backups still hold them.\n\
+    /// Erase deleted and replaced data from every node's files.
+    #[command(after_help = "Returns when it is gone, and fails if any may remain. Backups still hold it.\n\
                             --deadline limits only the wait for a node that does not respond.")]
+    #[command(arg = audit::reason())]
     Purge,
 }
 

@@ -13,12 +13,13 @@ use clap::{ArgGroup, Args, Subcommand, value_parser};
 use serde_json::json;
 
 use crate::client::cluster::connect;
+use crate::commands::audit;
 use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
 use crate::output::eprint_line;
 use crate::text::times::{self, Period};
 use crate::text::values;
-use view::{GroupView, suggest};
+use view::GroupView;
 
 /// Subcommands of `cairn consumer`.
 #[derive(Debug, Subcommand)]
@@ -48,6 +49,7 @@ pub enum ConsumerCommand {
     /// Move a group back or forward, and release its parked ids.
     #[command(after_help = "Moving back delivers events again. Moving forward passes events that were\n\
                             never delivered. The group's present position is lost.")]
+    #[command(arg = audit::reason())]
     Seek {
         /// Group name.
         name: String,
@@ -65,6 +67,7 @@ pub enum ConsumerCommand {
     /// Pass the event at which an id is parked or failing.
     #[command(after_help = "The group never gets that event, which stays in its journal.\n\
                             After exit code 6, repeat the command with --number.")]
+    #[command(arg = audit::reason())]
     Skip {
         /// Group name.
         name: String,
@@ -76,6 +79,7 @@ pub enum ConsumerCommand {
     },
     /// Delete a group with its progress.
     #[command(after_help = "This cannot be undone. The group's members stop. No event is deleted.")]
+    #[command(arg = audit::reason())]
     Rm {
         /// Group name.
         name: String,
@@ -218,7 +222,7 @@ async fn retry(group: &Group, name: &str, persistence_id: Option<&str>, options:
         None => group.retry_all().await?,
     };
     if let (0, Some(persistence_id)) = (released, persistence_id) {
-        let show = suggest(options, "show", &[name]);
+        let show = options.suggest("consumer show", &[name]);
         bail!(ExitError::new(Exit::NotFound, format!("{persistence_id:?} is not parked; `{show}` lists the ids that are")));
     }
     options.output.record_or_lines(&json!({"name": name, "released": released}), &[format!("Released {released} parked id(s).")])
@@ -234,7 +238,7 @@ async fn skip(
     let number = match number {
         Some(number) => number,
         None => GroupView::of(group.describe().await?).waits_at(persistence_id).ok_or_else(|| {
-            let show = suggest(options, "show", &[name]);
+            let show = options.suggest("consumer show", &[name]);
             ExitError::new(
                 Exit::NotFound,
                 format!("{persistence_id:?} is not parked or failing; `{show}` lists the ids that are"),

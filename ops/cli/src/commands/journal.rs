@@ -6,6 +6,8 @@ mod import_export;
 mod prune;
 mod query;
 mod read;
+mod repair;
+mod show;
 mod stats;
 mod tail_shard;
 pub(super) mod view;
@@ -16,6 +18,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::client::cluster::connect;
+use crate::commands::audit;
 use crate::global_options::GlobalOptions;
 use crate::jsonl::format;
 use crate::output::Row;
@@ -25,6 +28,9 @@ use crate::text::values;
 
 /// Journals per page of `ls`. Each page is printed as its own table, with its own column widths.
 const PAGE_JOURNALS: usize = 1_000;
+
+/// Without blank lines, so that the list of commands fits one screen.
+pub const HELP_TEMPLATE: &str = "{about}\n{usage-heading} {usage}\nCommands:\n{subcommands}\nOptions:\n{options}";
 
 /// Subcommands of `cairn journal`.
 #[derive(Debug, Subcommand)]
@@ -46,7 +52,8 @@ pub enum JournalCommand {
         persistence_id: String,
     },
     /// Delete events up to a sequence number.
-    #[command(after_help = "A deletion cannot be undone. The highest sequence number is kept.")]
+    #[command(after_help = "`cairn journal undelete` undoes it, unless it is --permanent.\n\
+                            The highest sequence number is kept.", arg = audit::reason())]
     DeleteTo {
         /// Persistence id.
         persistence_id: String,
@@ -60,8 +67,19 @@ pub enum JournalCommand {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Undo a deletion that was not permanent.
+    #[command(after_help = delete::UNDELETE_HELP, arg = audit::reason())]
+    Undelete(delete::UndeleteArguments),
+    /// Print one event with its SHA-256, or save its payload.
+    Show(show::ShowArguments),
+    /// Give one event a new payload, manifest or metadata.
+    #[command(override_usage = "cairn journal replace [OPTIONS] <PERSISTENCE_ID> <NUMBER>", arg = audit::reason())]
+    Replace(repair::ReplaceArguments),
+    /// Hide one event from recoveries and queries.
+    #[command(after_help = repair::SKIP_HELP, arg = audit::reason())]
+    Skip(repair::SkipArguments),
     /// Permanently delete the old events of many journals.
-    #[command(after_help = prune::HELP)]
+    #[command(after_help = prune::HELP, arg = audit::reason())]
     Prune(prune::PruneArguments),
     /// Count events and bytes by entity type, tag or manifest.
     #[command(after_help = stats::HELP)]
@@ -110,6 +128,10 @@ pub async fn run(command: &JournalCommand, options: &GlobalOptions) -> anyhow::R
         JournalCommand::DeleteTo { persistence_id, to, permanent, dry_run } => {
             delete::run(persistence_id, *to, *permanent, *dry_run, options).await
         }
+        JournalCommand::Undelete(arguments) => delete::undelete(arguments, options).await,
+        JournalCommand::Show(arguments) => show::run(arguments, options).await,
+        JournalCommand::Replace(arguments) => repair::replace(arguments, options).await,
+        JournalCommand::Skip(arguments) => repair::skip(arguments, options).await,
         JournalCommand::Prune(arguments) => prune::run(arguments, options).await,
         JournalCommand::Stats(arguments) => stats::run(arguments, options).await,
         JournalCommand::Ls { prefix, limit } => list(prefix, *limit, options).await,

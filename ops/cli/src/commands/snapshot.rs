@@ -3,8 +3,7 @@
 mod import_export;
 mod view;
 
-use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,10 +17,12 @@ use serde::Serialize;
 
 use crate::atomic_file;
 use crate::client::cluster::{connect, connect_for_upload};
+use crate::commands::audit;
 use crate::commands::journal::FromNode;
 use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
 use crate::output::{eprint_line, line, to_standard_output};
+use crate::payload;
 use crate::process::signals;
 use crate::progress;
 use crate::text::times;
@@ -60,6 +61,7 @@ pub enum SnapshotCommand {
         bounds: Bounds,
     },
     /// Delete one snapshot, or all matching snapshots.
+    #[command(arg = audit::reason())]
     Delete {
         /// Persistence id.
         persistence_id: String,
@@ -207,7 +209,7 @@ async fn abort_uploads_on_error(saving: impl AsyncFnOnce(&mut Option<Cairn>) -> 
 }
 
 async fn save(arguments: &SaveArguments, options: &GlobalOptions, connected: &mut Option<Cairn>) -> anyhow::Result<()> {
-    let bytes = read(&arguments.file)?;
+    let bytes = payload::read_file(&arguments.file, SNAPSHOT_BYTES_MAX, "snapshot")?;
     let bytes_total = bytes.len();
     let journal = connected.insert(connect_for_upload(options).await?).journal(arguments.persistence_id.as_str())?;
     let snapshot = NewSnapshot {
@@ -262,7 +264,15 @@ async fn newest(persistence_id: &str, bounds: &Bounds, options: &GlobalOptions) 
 }
 
 async fn delete(persistence_id: &str, which: &Which, bounds: &Bounds, options: &GlobalOptions) -> anyhow::Result<()> {
-    let journal = connect(options).await?.journal(persistence_id)?;
+    let cairn = connect(options).await?;
+    let (journal, Bounds { from, to, since, until }) = (cairn.journal(persistence_id)?, bounds);
+    let given = [("from number", (*from > 0).then(|| from.to_string())), ("to number", to.map(|to| to.to_string()))];
+    let given = given
+        .into_iter()
+        .chain([("since", since), ("until", until)].map(|(name, time)| (name, time.map(|time| time.to_string()))));
+    let within = String::from_iter(given.filter_map(|(name, value)| Some(format!(", {name} {}", value?))));
+    let detail = which.number.map_or_else(|| format!("all snapshots{within}"), |number| format!("snapshot {number}"));
+    audit::record_deletion(&cairn, journal.persistence_id(), true, detail).await?;
     let deleted = match which.number {
         Some(number) => journal.delete_snapshot(SequenceNumber(number), None).await?,
         None => delete_existing(&journal, bounds.criteria()).await?,
@@ -281,21 +291,6 @@ async fn delete_existing(journal: &Journal, criteria: Criteria) -> anyhow::Resul
     deleted.with_context(|| format!("delete up to {to}"))
 }
 
-/// Reads a snapshot file. Stops at the size limit, because the input may be endless.
-fn read(file: &Path) -> Result<Vec<u8>, ExitError> {
-    let failed = |error| ExitError::input(format!("read {}: {error}", file.display()));
-    let input: Box<dyn Read> =
-        if file == Path::new("-") { Box::new(std::io::stdin()) } else { Box::new(File::open(file).map_err(failed)?) };
-    let mut bytes = Vec::new();
-    if input.take(SNAPSHOT_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)? as u64 > SNAPSHOT_BYTES_MAX {
-        return Err(ExitError::input(format!(
-            "{} exceeds the snapshot size limit of {SNAPSHOT_BYTES_MAX} bytes",
-            file.display()
-        )));
-    }
-    Ok(bytes)
-}
-
 #[cfg(test)]
 mod tests {
     use cairn_client::memory::{Fault, MemoryCairn};
@@ -306,7 +301,9 @@ mod tests {
 
     #[test]
     fn endless_input_is_rejected_as_too_large() {
-        let refused = read(Path::new("/dev/zero")).map(drop).expect_err("the input is endless");
+        let refused = payload::read_file(Path::new("/dev/zero"), SNAPSHOT_BYTES_MAX, "snapshot")
+            .map(drop)
+            .expect_err("the input is endless");
         assert!(refused.to_string().contains("exceeds the snapshot size limit"), "{refused}");
     }
 

@@ -38,9 +38,9 @@ pub(super) struct PlannedWrite {
 }
 
 impl PlannedWrite {
-    /// The number of its events that come from the input. One that is removed at once is a placeholder.
+    /// The number of its events that come from the input. One that is removed or skipped at once is a placeholder.
     pub fn imported_events(&self) -> u64 {
-        if self.marks.removed_to.0 > 0 { 0 } else { self.input.events.len() as u64 }
+        if self.marks.removed_to.max(self.marks.skipped).0 > 0 { 0 } else { self.input.events.len() as u64 }
     }
 }
 
@@ -111,18 +111,23 @@ impl<'a> Planner<'a> {
                 }
                 Input::Deletion(deletion) => {
                     let head = &heads[&deletion.persistence_id];
-                    if head.deleted_to < deletion.deleted_to || head.removed_to < deletion.removed_to {
+                    let journal = self.journals.get_mut(&key_of(&deletion.persistence_id)).expect("its head was read");
+                    if journal.highest < deletion.highest {
+                        let InputDeletion { persistence_id, deleted_to, removed_to, highest } = deletion;
+                        if journal.check_continues(self.run, &persistence_id).is_none() {
+                            let marks = DeleteMarks { deleted_to, removed_to, skipped: highest };
+                            plan.writes.push(journal.append(placeholder(persistence_id, highest)?, marks));
+                        }
+                    } else if head.deleted_to < deletion.deleted_to || head.removed_to < deletion.removed_to {
                         self.plan_deletion(deletion, &mut plan)?;
                     } else if head.removed_to >= deletion.deleted_to {
                         // An interrupted run may have emptied the journal, which later events of the input continue.
-                        let journal = self.journals.get_mut(&key_of(&deletion.persistence_id)).expect("its head was read");
-                        journal.reached = journal.reached.max(deletion.deleted_to);
+                        journal.reached = journal.reached.max(deletion.deleted_to).max(deletion.highest);
                     }
                 }
             }
         }
-        let logically =
-            |(persistence_id, deleted_to)| InputDeletion { persistence_id, deleted_to, removed_to: SequenceNumber(0) };
+        let logically = |(persistence_id, deleted_to)| InputDeletion::new(persistence_id, deleted_to, SequenceNumber(0));
         plan.deletions.extend(hidden.into_iter().map(logically));
         plan.deletions.retain(|deletion| self.journals[&key_of(&deletion.persistence_id)].left_alone.is_none());
         Ok(plan)
@@ -265,7 +270,7 @@ impl<'a> Planner<'a> {
         let later = run.settings.deleted_later.get(&key_of(&write.persistence_id)).copied().unwrap_or_default();
         let deleted_to =
             Some(write.deleted_to.max(later).min(write.last())).filter(|to| *to >= write.first()).unwrap_or_default();
-        plan.writes.push(journal.append(write, DeleteMarks { deleted_to, removed_to: SequenceNumber(0) }));
+        plan.writes.push(journal.append(write, DeleteMarks { deleted_to, ..DeleteMarks::default() }));
         needs_deletion
     }
 
@@ -274,15 +279,18 @@ impl<'a> Planner<'a> {
         let (id, to) = (&deletion.persistence_id, deletion.deleted_to);
         let journal = self.journals.get_mut(&key_of(id)).expect("its head was read");
         if journal.reached < to && journal.check_continues(self.run, id).is_none() && journal.highest < to {
-            // Only an event can raise the highest sequence number.
-            let placeholder = vec![Event { sequence_number: to, ..Event::default() }];
-            let write = InputWrite::new(deletion.persistence_id, placeholder, vec![Origin::default()])?;
-            plan.writes.push(journal.append(write, DeleteMarks { deleted_to: to, removed_to: to }));
+            let marks = DeleteMarks { deleted_to: to, removed_to: to, ..DeleteMarks::default() };
+            plan.writes.push(journal.append(placeholder(deletion.persistence_id, to)?, marks));
         } else {
             plan.deletions.push(deletion);
         }
         Ok(())
     }
+}
+
+/// Only an event can raise the highest sequence number.
+fn placeholder(id: PersistenceId, sequence_number: SequenceNumber) -> anyhow::Result<InputWrite> {
+    Ok(InputWrite::new(id, vec![Event { sequence_number, ..Event::default() }], vec![Origin::default()])?)
 }
 
 impl Journal {

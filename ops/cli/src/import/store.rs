@@ -122,8 +122,9 @@ impl<'a> Store<'a> {
             // A request that is alone in its batch overtakes nothing.
             let request_cost_max = if batch.requests.len() == 1 { BATCH_COST_MAX } else { REQUEST_COST_MAX };
             let mut cost = cost_of(input);
-            let extends = batch.requests.last().is_some_and(|ImportedWrite { write, .. }| {
+            let extends = batch.requests.last().is_some_and(|ImportedWrite { write, marks, .. }| {
                 write.persistence_id == input.persistence_id
+                    && marks.skipped.0 == 0
                     && write.atomic_writes.len() < settings.writes_per_request_max
                     && request_cost + cost <= request_cost_max
             });
@@ -150,6 +151,7 @@ impl<'a> Store<'a> {
             request.write.atomic_writes.push(events);
             request.marks.deleted_to = request.marks.deleted_to.max(marks.deleted_to);
             request.marks.removed_to = request.marks.removed_to.max(marks.removed_to);
+            request.marks.skipped = marks.skipped;
             if settings.stores_origins {
                 request.origins.extend(origins);
             }
@@ -158,7 +160,7 @@ impl<'a> Store<'a> {
         batch
     }
 
-    async fn delete(&self, InputDeletion { persistence_id, deleted_to, removed_to }: InputDeletion) -> anyhow::Result<()> {
+    async fn delete(&self, InputDeletion { persistence_id, deleted_to, removed_to, .. }: InputDeletion) -> anyhow::Result<()> {
         if self.is_lost(&persistence_id) {
             return Ok(());
         }

@@ -5,6 +5,7 @@
 //! - Concurrent deletions do not fail an export. Events deleted before they are read are omitted, and the journal's deletion marks
 //!   cover them and all earlier ones.
 //! - A deletion never leaves the start of an atomic write in the export without its end.
+//! - Events are as readers see them. If a journal's last event is skipped, its marks keep the highest sequence number.
 //! - A journal that has events throughout the export is included.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -130,7 +131,8 @@ impl<'a> Events<'a> {
             let removed_to = self.source.journal(persistence_id).highest_acknowledged().await?.removed_to;
             (known.deleted_to, known.removed_to) = (deleted_to, removed_to.min(deleted_to));
         }
-        writer.write_marks(self.listing)
+        let highest = self.replay.end().map(|end| end.highest).filter(|highest| *highest >= self.from);
+        writer.write_marks(self.listing, highest)
     }
 
     /// Reads the next event. Returns whether a deletion overtook the replay.
@@ -193,8 +195,16 @@ async fn write_marks(source: &Source, prefix: &str, exported: &Ranges, writer: &
         }
         if known.deleted_to.0 > 0 && known.deleted_to >= last && known.highest > last.max(known.removed_to) {
             Events::start(source, listing, SequenceNumber(last.0 + 1)).await?.write_all(writer).await?;
+        } else if known.highest > last.max(known.removed_to) {
+            // The later events are new, or skipped.
+            let later = Range { from: SequenceNumber(last.0 + 1), to: known.highest, ..ALL };
+            let skipped = match source.replay(id, later).next().await {
+                Err(Error::Gone { .. }) => None,
+                next => next?.is_none().then_some(known.highest),
+            };
+            writer.write_marks(listing, skipped)?;
         } else {
-            writer.write_marks(listing)?;
+            writer.write_marks(listing, None)?;
         }
     }
     Ok(())
@@ -241,12 +251,18 @@ impl<'a> LineWriter<'a> {
         Ok(())
     }
 
-    fn write_marks(&mut self, Listing { persistence_id, known, snapshots, .. }: Listing) -> Result<()> {
+    /// `omitted` is the highest sequence number, if that event is not exported.
+    fn write_marks(
+        &mut self,
+        Listing { persistence_id, known, snapshots, .. }: Listing,
+        omitted: Option<SequenceNumber>,
+    ) -> Result<()> {
         self.close_write()?;
-        if known.deleted_to.0 > 0 && self.times == TimeRange::ALL {
-            let marks = InputDeletion { persistence_id, deleted_to: known.deleted_to, removed_to: known.removed_to };
+        let highest = omitted.filter(|highest| *highest > known.removed_to).unwrap_or_default();
+        if known.deleted_to.max(highest).0 > 0 && self.times == TimeRange::ALL {
+            let marks = InputDeletion { persistence_id, deleted_to: known.deleted_to, removed_to: known.removed_to, highest };
             render_deletion(&marks, &mut self.buffer);
-            self.totals.journals_needing_snapshots += u64::from(snapshots > 0);
+            self.totals.journals_needing_snapshots += u64::from(snapshots > 0 && known.deleted_to.0 > 0);
         }
         Ok(())
     }

@@ -37,7 +37,7 @@ pub const FORMAT: &str = r#"Each line is one event, with either a serialized pay
 {"persistence_id":"a|1","sequence_number":1,"payload":{"serializer_id":4202,"manifest":"paid#1","base64":"eyJjZW50cyI6NX0="}}
 {"persistence_id":"b|1","sequence_number":1,"timestamp_ms":1388326658000,"event":{"cents":5}}
 Optional: write, write_events, stored, writer, deleted, adapter_manifest,
-metadata, tags. A line with deleted_to and removed_to deletes earlier events.
+metadata, tags. A line with deleted_to, removed_to or highest deletes events.
 It is safe to repeat, and fences running actors. See ops/docs/import-export.md."#;
 
 /// One line.
@@ -87,6 +87,8 @@ struct Text<'a> {
     deleted_to: Option<Integer<u64>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     removed_to: Option<Integer<u64>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    highest: Option<Integer<u64>>,
     #[serde(borrow, default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     timestamp_ms: Option<&'a RawValue>,
     #[serde(borrow, default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
@@ -173,7 +175,8 @@ pub enum LineError {
     SnapshotAndDeletion,
     /// A record mixes an event with deletion marks, or has inconsistent marks.
     #[error(
-        "a record with deletion marks has only `persistence_id`, `deleted_to` and optionally a `removed_to` that is no higher"
+        "a record with deletion marks has only `persistence_id`, `deleted_to` and optionally a `removed_to` that is no higher \
+         and a `highest` that is no lower"
     )]
     Deletion,
     /// `stored` is not a time.
@@ -216,13 +219,18 @@ impl Line {
         let text: Text<'_> = fields::parse(text).map_err(|error| fields::explain(text, Kind::Event, error))?;
         let is_absent = |field: Option<&RawValue>| field.is_none_or(|json| json.get() == "null");
         let persistence_id = PersistenceId::new(&*text.persistence_id)?;
-        if text.deleted_to.or(text.removed_to).is_some() {
-            let [deleted_to, removed_to] = [text.deleted_to, text.removed_to].map(|to| SequenceNumber(to.map_or(0, |to| to.0)));
+        if text.deleted_to.or(text.removed_to).or(text.highest).is_some() {
+            let [deleted_to, removed_to, highest] =
+                [text.deleted_to, text.removed_to, text.highest].map(|to| SequenceNumber(to.map_or(0, |to| to.0)));
             let has_event = text.sequence_number.is_some() || text.payload.is_some() || !is_absent(text.event);
-            if has_event || removed_to > deleted_to || deleted_to > SequenceNumber::MAX {
+            if has_event
+                || removed_to > deleted_to
+                || deleted_to.max(highest) > SequenceNumber::MAX
+                || (1..deleted_to.0).contains(&highest.0)
+            {
                 return Err(LineError::Deletion);
             }
-            return Ok(Self::Deletion(InputDeletion { persistence_id, deleted_to, removed_to }));
+            return Ok(Self::Deletion(InputDeletion { persistence_id, deleted_to, removed_to, highest }));
         }
         let sequence_number = text.sequence_number.ok_or(LineError::Missing("sequence_number"))?;
         let payload = match (text.timestamp_ms, text.event, text.payload) {
@@ -297,9 +305,11 @@ impl EventLine {
 }
 
 /// Appends the line of a journal's deletion marks to `out`, including the newline.
-pub fn render_deletion(InputDeletion { persistence_id, deleted_to, removed_to }: &InputDeletion, out: &mut Vec<u8>) {
+pub fn render_deletion(InputDeletion { persistence_id, deleted_to, removed_to, highest }: &InputDeletion, out: &mut Vec<u8>) {
     let (deleted_to, removed_to) = (Some(Integer(deleted_to.0)), Some(Integer(removed_to.0)));
-    Text { persistence_id: Cow::Borrowed(persistence_id.as_str()), deleted_to, removed_to, ..Text::default() }.render(out);
+    let highest = (highest.0 > 0).then_some(Integer(highest.0));
+    Text { persistence_id: Cow::Borrowed(persistence_id.as_str()), deleted_to, removed_to, highest, ..Text::default() }
+        .render(out);
 }
 
 impl Text<'_> {

@@ -249,8 +249,8 @@ impl<R: AsyncBufRead + Unpin> Inputs<R> {
             let seen = journals.entry(key).or_default();
             let input = match input {
                 Input::Write(input) => input,
-                Input::Deletion(InputDeletion { deleted_to, .. }) => {
-                    seen.last = seen.last.max(deleted_to);
+                Input::Deletion(InputDeletion { deleted_to, highest, .. }) => {
+                    seen.last = seen.last.max(deleted_to).max(highest);
                     if (1..=deleted_to.0).contains(&seen.first_live.0) {
                         let to = contents.deleted_later.entry(key).or_default();
                         *to = deleted_to.max(*to);

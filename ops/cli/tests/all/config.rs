@@ -363,7 +363,8 @@ fn help_of_every_command_fits_one_screen() {
                 .ok()
         });
         assert!(rows(&short) <= 24 && rows(&long) <= 24, "{command:?}:\n{short}\n{long}");
-        let listed = long.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| line.starts_with(' '));
+        let listed =
+            long.lines().skip_while(|line| !line.ends_with("Commands:")).skip(1).take_while(|line| line.starts_with(' '));
         for line in listed {
             assert!(!line.starts_with("   "), "{command:?}: a subcommand's summary wraps:\n{long}");
             let name = line.split_whitespace().next().expect("the line names a subcommand");

@@ -24,5 +24,6 @@ mod migrate;
 mod moved_actors;
 mod packaging;
 mod reloading;
+mod repairs;
 mod signals_and_pipes;
 mod tls;

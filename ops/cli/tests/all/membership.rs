@@ -39,6 +39,9 @@ fn nodes_are_added_replaced_and_removed_without_data_loss() {
     cluster.ready();
     let text: String = include_str!("../../data/sample.jsonl").lines().take(300).flat_map(|line| [line, "\n"]).collect();
     cluster.run_with_input(&["journal", "import", "-"], text.as_bytes()).ok();
+    for line in ["journal append fixed one bad three", "journal replace fixed 2 --text two", "journal skip fixed 1"] {
+        cluster.run(&Vec::from_iter(line.split(' '))).ok();
+    }
     let expected = cluster.run(&["journal", "export"]).ok();
 
     let (client, peer, _four) = waiting_node(&cluster, dir, 4);
@@ -58,6 +61,8 @@ fn nodes_are_added_replaced_and_removed_without_data_loss() {
     let client = status["nodes"][3]["client_address"].as_str().expect("an address").to_owned();
     assert!(cluster.run(&["journal", "export", "--from-node", &client]).ok() == expected, "node 4 has everything");
 
+    // This empties the log, so that the next node gets a checkpoint.
+    cluster.run(&["cluster", "purge"]).ok();
     // Node 3 loses its disk and is replaced by a node with a new id.
     cluster.kill_node(3);
     std::fs::remove_dir_all(cluster.dir.join("node-3")).expect("the node is dead");
@@ -70,7 +75,9 @@ fn nodes_are_added_replaced_and_removed_without_data_loss() {
     let client = status["nodes"][3]["client_address"].as_str().expect("an address").to_owned();
     assert!(cluster.run(&["journal", "export", "--from-node", &client]).ok() == expected, "node 5 has everything");
 
-    cluster.run(&["cluster", "remove", "4"]).ok();
+    cluster.run(&["cluster", "remove", "4", "--reason", "too many"]).ok();
+    let trail = cluster.run(&["audit", "ls"]).ok();
+    assert!(["cluster add", "cluster replace", "cluster remove", "too many"].iter().all(|text| trail.contains(text)), "{trail}");
     assert_eq!(voters(&cluster.status().expect("the cluster responds")), [1, 2, 5]);
     cluster.run(&["journal", "append", "after", "all that"]).ok();
     assert!(cluster.run(&["journal", "export"]).ok().starts_with(&expected), "no events were lost");

@@ -151,6 +151,43 @@ fn purge_completes_with_a_running_or_stalled_backup_which_stays_restorable() {
 }
 
 #[test]
+fn repair_survives_a_failover_and_a_restore_and_a_purge_erases_the_original() {
+    let _serial = serialize_tests();
+    let root = ClusterDir::new();
+    let mut cluster = started(&root);
+    let archive = Archive::in_directory(&cluster.dir.join("archive"));
+    let repair = |cluster: &Cluster, size| {
+        let (id, data) = (format!("repaired-{size}"), format!("{:.<size$}", marker("original", size)));
+        cluster.run(&["journal", "append", &id, "--atomic", "skipped", &data, "kept"]).ok();
+        cluster.run(&["journal", "replace", &id, "2", "--text", "redacted"]).ok();
+        cluster.run(&["journal", "skip", &id, "1"]).ok();
+    };
+    // One is in the backup's base, and the other in its entries.
+    repair(&cluster, SIZES[0]);
+    let agent = archive.start_agent(&cluster, &[]);
+    repair(&cluster, SIZES[1]);
+    archive.wait_for_point();
+    drop(agent);
+    let state =
+        |cluster: &Cluster| [&["journal", "export"][..], &["audit", "ls", "repaired-40"]].map(|line| cluster.run(line).ok());
+    let expected = state(&cluster);
+    assert_eq!(expected[0].lines().count(), 4, "{expected:?}");
+    for node in 1..=3 {
+        assert!(!files_with(&cluster.data_dir(node), MARKER).is_empty());
+        cluster.kill_node(node);
+        assert_eq!(state(&cluster), expected);
+        cluster.start_node(node);
+        cluster.ready();
+    }
+    cluster.run(&["cluster", "purge"]).ok();
+    assert_erased(&cluster, 1..=3);
+    assert_eq!(state(&cluster), expected);
+    cluster.kill_all();
+    let _node = archive.restore(&cluster, "restored", &[]);
+    assert_eq!(state(&cluster), expected);
+}
+
+#[test]
 fn clients_are_served_correctly_while_nodes_are_purged_and_killed() {
     let _serial = serialize_tests();
     let root = ClusterDir::new();

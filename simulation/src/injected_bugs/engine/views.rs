@@ -19,6 +19,7 @@ pub(super) fn handles(bug: Bug) -> bool {
             | Bug::CheckpointWithoutSnapshots
             | Bug::CheckpointBehindItsIndex
             | Bug::ReplayMixesStates
+            | Bug::StaleRepairCache
     )
 }
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::DecodeError;
 use super::record::{payload, put_payload};
+use super::repair::{audit_entry, put_audit_entry, put_revise, revise};
 use super::wire::{BufferedSink, Length, Reader, Sink, bytes_field, option, signed, varint};
 use crate::batch::{Batch, STATE_MACHINE_VERSION};
 use crate::command::{
@@ -16,6 +17,7 @@ use crate::command::{
 };
 use crate::event::AtomicWrite;
 use crate::ids::{SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
+use crate::repair::Audit;
 
 // Persisted: never reuse a number.
 const WRITE: u8 = 1;
@@ -30,6 +32,12 @@ const ABORT_UPLOAD: u8 = 8;
 const WRITE_WITH_MARKS: u8 = 9;
 /// Since version 2.
 const PUT_RECORD: u8 = 10;
+/// Since version 2.
+const REVISE: u8 = 11;
+/// Since version 2.
+const AUDIT: u8 = 12;
+/// A write with marks, followed by the number that it skips. Since version 2.
+const WRITE_WITH_SKIP: u8 = 13;
 
 const INLINE: u8 = 0;
 const UPLOADED: u8 = 1;
@@ -90,6 +98,7 @@ pub(crate) fn decode_batch(bytes: &Bytes) -> Result<Batch, DecodeError> {
 fn kind(command: &Command) -> u8 {
     match command {
         Command::Write(Write { marks: None, .. }) => WRITE,
+        Command::Write(Write { marks: Some(marks), .. }) if marks.skipped.0 > 0 => WRITE_WITH_SKIP,
         Command::Write(_) => WRITE_WITH_MARKS,
         Command::Claim(_) => CLAIM,
         Command::DeleteTo(_) => DELETE_TO,
@@ -99,6 +108,8 @@ fn kind(command: &Command) -> u8 {
         Command::DeleteSnapshot(_) => DELETE_SNAPSHOT,
         Command::DeleteSnapshots(_) => DELETE_SNAPSHOTS,
         Command::PutRecord(_) => PUT_RECORD,
+        Command::Revise(_) => REVISE,
+        Command::Audit(_) => AUDIT,
     }
 }
 
@@ -132,6 +143,11 @@ fn put_command(sink: &mut impl Sink, command: &Command) {
             option(sink, put.replaces, |sink, digest| sink.put(&digest));
             option(sink, put.value.as_deref(), bytes_field);
         }
+        Command::Revise(revise) => put_revise(sink, revise),
+        Command::Audit(audit) => {
+            bytes_field(sink, audit.key.as_bytes());
+            put_audit_entry(sink, &audit.entry);
+        }
         Command::DeleteSnapshot(delete) => {
             bytes_field(sink, delete.persistence_id.as_bytes());
             put_writer(sink, &delete.writer, delete.epoch);
@@ -154,10 +170,13 @@ fn put_command(sink: &mut impl Sink, command: &Command) {
 fn command(reader: &mut Reader<'_>, kind: u8) -> Result<Command, DecodeError> {
     Ok(match kind {
         WRITE => Command::Write(write(reader)?),
-        WRITE_WITH_MARKS => {
-            let write = write(reader)?;
-            let marks = DeleteMarks { deleted_to: reader.sequence_number()?, removed_to: reader.sequence_number()? };
-            Command::Write(Write { marks: Some(Box::new(marks)), ..write })
+        WRITE_WITH_MARKS | WRITE_WITH_SKIP => {
+            let (write, deleted_to, removed_to) = (write(reader)?, reader.sequence_number()?, reader.sequence_number()?);
+            let skipped = if kind == WRITE_WITH_SKIP { reader.sequence_number()? } else { SequenceNumber(0) };
+            if kind == WRITE_WITH_SKIP && skipped.0 == 0 {
+                return Err(reader.malformed());
+            }
+            Command::Write(Write { marks: Some(Box::new(DeleteMarks { deleted_to, removed_to, skipped })), ..write })
         }
         CLAIM => Command::Claim(Claim {
             persistence_id: reader.persistence_id()?,
@@ -167,12 +186,7 @@ fn command(reader: &mut Reader<'_>, kind: u8) -> Result<Command, DecodeError> {
         DELETE_TO => {
             let persistence_id = reader.persistence_id()?;
             let (writer, epoch) = writer(reader)?;
-            let to = reader.sequence_number()?;
-            let permanent = match reader.byte()? {
-                0 => false,
-                1 => true,
-                _ => return Err(reader.malformed()),
-            };
+            let (to, permanent) = (reader.sequence_number()?, reader.flag()?);
             Command::DeleteTo(DeleteTo { persistence_id, to, permanent, writer, epoch })
         }
         SNAPSHOT_CHUNK => Command::SnapshotChunk(SnapshotChunk {
@@ -188,6 +202,8 @@ fn command(reader: &mut Reader<'_>, kind: u8) -> Result<Command, DecodeError> {
             replaces: reader.option(Reader::fixed)?,
             value: reader.option(Reader::bytes)?,
         }),
+        REVISE => Command::Revise(Box::new(revise(reader)?)),
+        AUDIT => Command::Audit(Audit { key: reader.persistence_id()?, entry: audit_entry(reader)? }),
         DELETE_SNAPSHOT => {
             let persistence_id = reader.persistence_id()?;
             let (writer, epoch) = writer(reader)?;
@@ -230,6 +246,9 @@ fn put_write(sink: &mut impl Sink, write: &Write) {
     if let Some(marks) = &write.marks {
         varint(sink, marks.deleted_to.0);
         varint(sink, marks.removed_to.0);
+        if marks.skipped.0 > 0 {
+            varint(sink, marks.skipped.0);
+        }
     }
 }
 

@@ -18,11 +18,17 @@ use crate::newest::Newest;
 /// The format of a shard state that starts with its state machine version. A shard at version 1 keeps [`FORMAT_VERSION`], so that
 /// older releases can read it until then.
 const VERSIONED_STATE_FORMAT: u8 = 2;
+/// The format of a head that ends with its revisions. All other heads keep [`FORMAT_VERSION`].
+const REVISED_HEAD_FORMAT: u8 = 2;
 
 impl Head {
+    pub(crate) fn is_revised(&self) -> bool {
+        self.revisions > 0 || self.repaired_to.0 > 0
+    }
+
     /// Appends the record to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.push(FORMAT_VERSION);
+        out.push(if self.is_revised() { REVISED_HEAD_FORMAT } else { FORMAT_VERSION });
         varint(out, self.journal.0);
         varint(out, self.highest.0);
         varint(out, self.deleted_to.0);
@@ -45,6 +51,10 @@ impl Head {
             signed(out, save.timestamp);
             out.put(&save.digest.to_le_bytes());
         }
+        if self.is_revised() {
+            varint(out, u64::from(self.revisions));
+            varint(out, self.repaired_to.0);
+        }
     }
 
     /// Decodes a record. The result does not share memory with `bytes`.
@@ -52,7 +62,7 @@ impl Head {
     /// # Errors
     /// [`DecodeError::UnknownFormat`] or [`DecodeError::Malformed`].
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        decode_record(bytes, "journal head", |reader| {
+        decode_up_to(REVISED_HEAD_FORMAT, bytes, "journal head", |reader| {
             let mut head = Self {
                 journal: JournalId(reader.varint()?),
                 highest: reader.sequence_number()?,
@@ -64,14 +74,19 @@ impl Head {
                 saves: SaveNumber(reader.varint()?),
                 snapshots: reader.varint_u32()?,
                 last_write: reader.option(last_write)?,
-                former_writers: Newest::default(),
-                recent_saves: Newest::default(),
+                ..Self::default()
             };
             if head.removed_to > head.deleted_to || head.deleted_to > head.highest {
                 return Err(reader.malformed());
             }
             head.former_writers = newest(reader, former_writer)?;
             head.recent_saves = newest(reader, recent_save)?;
+            if bytes[0] == REVISED_HEAD_FORMAT {
+                (head.revisions, head.repaired_to) = (reader.varint_u32()?, reader.sequence_number()?);
+                if !head.is_revised() {
+                    return Err(reader.malformed());
+                }
+            }
             Ok(head)
         })
     }
@@ -312,7 +327,7 @@ pub(super) fn payload(reader: &mut Reader<'_>) -> Result<Payload, DecodeError> {
 }
 
 /// Decodes a record that fills `bytes`, after checking its format version.
-fn decode_record<T>(
+pub(super) fn decode_record<T>(
     bytes: &Bytes,
     what: &'static str,
     read: impl FnOnce(&mut Reader<'_>) -> Result<T, DecodeError>,

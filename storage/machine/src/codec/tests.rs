@@ -16,6 +16,7 @@ use crate::command::{
 use crate::event::{AtomicWrite, Event, Invalid, Payload};
 use crate::ids::{JournalId, PersistenceId, Position, SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
 use crate::limits;
+use crate::repair::{Audit, AuditEntry, EventContent, Repair, Revise, Revision};
 
 fn sequence_number() -> impl Strategy<Value = SequenceNumber> {
     prop_oneof![0u64..10, 0..=SequenceNumber::MAX.0, Just(SequenceNumber::MAX.0)].prop_map(SequenceNumber)
@@ -99,9 +100,26 @@ fn save_snapshot() -> impl Strategy<Value = SaveSnapshot> {
     })
 }
 
+fn repair() -> impl Strategy<Value = Repair> {
+    let content = (payload(), ".{0,3}", option::of(payload())).prop_map(|(payload, adapter_manifest, metadata)| EventContent {
+        payload,
+        adapter_manifest,
+        metadata,
+    });
+    (sequence_number(), any::<u128>(), option::of(content), any::<bool>()).prop_map(
+        |(sequence_number, write_digest, content, is_skipped)| Repair { sequence_number, write_digest, content, is_skipped },
+    )
+}
+
+fn audit_entry() -> impl Strategy<Value = AuditEntry> {
+    (any::<i64>(), bytes()).prop_map(|(time, bytes)| AuditEntry { time: Timestamp(time), bytes })
+}
+
 fn command() -> impl Strategy<Value = Command> {
-    let marks = (sequence_number(), sequence_number())
-        .prop_map(|(deleted_to, removed_to)| Box::new(DeleteMarks { deleted_to, removed_to }));
+    let marks =
+        (sequence_number(), sequence_number(), option::of(sequence_number())).prop_map(|(deleted_to, removed_to, skipped)| {
+            Box::new(DeleteMarks { deleted_to, removed_to, skipped: skipped.unwrap_or_default() })
+        });
     let write = (sender(), option::of(sequence_number()), vec(atomic_write(), 0..4), option::weighted(0.1, marks)).prop_map(
         |((persistence_id, writer, epoch), after, atomic_writes, marks)| {
             Command::Write(Write { persistence_id, writer, epoch, after, atomic_writes: atomic_writes.into(), marks })
@@ -131,7 +149,13 @@ fn command() -> impl Strategy<Value = Command> {
     let save = save_snapshot().prop_map(|save| Command::SaveSnapshot(Box::new(save)));
     let record = (persistence_id(), any::<Option<[u8; 16]>>(), option::of(bytes()))
         .prop_map(|(key, replaces, value)| Command::PutRecord(PutRecord { key, replaces, value }));
-    prop_oneof![write, claim, delete, chunk, abort, save, delete_one, delete_matching, record]
+    let undelete = (sequence_number(), sequence_number()).prop_map(|(from, to)| Revision::Undelete { from, to });
+    let revise = (persistence_id(), any::<u32>(), prop_oneof![repair().prop_map(Revision::Repair), undelete], audit_entry())
+        .prop_map(|(persistence_id, revisions_read, revision, audit)| {
+            Command::Revise(Box::new(Revise { persistence_id, revisions_read, revision, audit }))
+        });
+    let audit = (persistence_id(), audit_entry()).prop_map(|(key, entry)| Command::Audit(Audit { key, entry }));
+    prop_oneof![write, claim, delete, chunk, abort, save, delete_one, delete_matching, record, prop_oneof![revise, audit]]
 }
 
 /// Overwrites the given offsets with the given values.
@@ -157,13 +181,14 @@ fn head() -> impl Strategy<Value = Head> {
         digest,
     });
     let last = (sequence_number(), 0u64..99, sequence_number(), any_u64(), any::<i64>(), any::<u128>());
-    let rest = (any_u64(), writer(), any::<i64>(), any_u64(), any::<u32>());
+    let rest = (any_u64(), writer(), any::<i64>(), any_u64(), any::<u32>(), option::of((any::<u32>(), sequence_number())));
     (marks, rest, option::of(last), vec(former, 0..4), vec(saved, 0..4)).prop_map(
         |((journal, one, two, three), rest, last, former_writers, recent_saves)| {
             let mut marks = [one, two, three];
             marks.sort();
             let [removed_to, deleted_to, highest] = marks;
-            let (epoch, writer, timestamp, saves, snapshots) = rest;
+            let (epoch, writer, timestamp, saves, snapshots, revised) = rest;
+            let (revisions, repaired_to) = revised.unwrap_or_default();
             let last_write = last.map(|(first, more, previous, position, timestamp, digest)| LastWrite {
                 first,
                 last: SequenceNumber(first.0 + more).min(SequenceNumber::MAX),
@@ -185,6 +210,8 @@ fn head() -> impl Strategy<Value = Head> {
                 saves: SaveNumber(saves),
                 recent_saves: recent_saves.into_iter().collect(),
                 snapshots,
+                revisions,
+                repaired_to,
             }
         },
     )
@@ -310,6 +337,12 @@ proptest! {
         for length in 0..bytes.len() {
             prop_assert!(Batch::decode(&bytes.slice(..length)).is_err(), "cut at {} of {}", length, bytes.len());
         }
+    }
+
+    #[test]
+    fn repairs_and_audit_entries_round_trip(repair in repair(), entry in audit_entry()) {
+        check_record(&repair, Repair::encode, Repair::decode);
+        check_record(&entry, AuditEntry::encode, AuditEntry::decode);
     }
 
     #[test]

@@ -225,6 +225,10 @@ impl<'a> Reader<'a> {
         Ok(byte)
     }
 
+    pub(super) fn flag(&mut self) -> Result<bool, DecodeError> {
+        Ok(self.option(|_| Ok(()))?.is_some())
+    }
+
     /// Consumes `length` bytes and returns their range.
     pub(super) fn take(&mut self, length: usize) -> Result<std::ops::Range<usize>, DecodeError> {
         if length > self.remaining() {

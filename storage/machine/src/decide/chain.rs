@@ -6,7 +6,9 @@
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::change::{Change, Decision, Head, SnapshotRecord, StoredWrite};
-use crate::codec::{BufferedSink, Sink, bytes_field, option, put_payload, put_upload, signed, varint};
+use crate::codec::{
+    BufferedSink, Sink, bytes_field, option, put_audit_entry, put_payload, put_repair, put_upload, signed, varint,
+};
 use crate::ids::SaveId;
 use crate::reply::{RecordReply, Refusal, Reply, TooMany, WriteOutcome, Written};
 
@@ -65,9 +67,9 @@ fn put_reply(out: &mut impl Sink, reply: &Reply) {
         }),
         Reply::DeleteSnapshots(result) => put_result(out, 5, result, |out, deleted| varint(out, deleted.deleted)),
         Reply::AbortUpload => out.put_byte(6),
-        Reply::PutRecord(RecordReply::Stored) => out.put(&[7, 0]),
-        Reply::PutRecord(RecordReply::Changed) => out.put(&[7, 1]),
-        Reply::PutRecord(RecordReply::Full) => out.put(&[7, 2]),
+        Reply::Record(RecordReply::Stored) => out.put(&[7, 0]),
+        Reply::Record(RecordReply::Changed) => out.put(&[7, 1]),
+        Reply::Record(RecordReply::Full) => out.put(&[7, 2]),
     }
 }
 
@@ -197,6 +199,15 @@ fn put_change(out: &mut impl Sink, change: &Change, head: Option<&Head>) {
             bytes_field(out, key.as_bytes());
             option(out, value.as_deref(), bytes_field);
         }
+        Change::PutRepair { journal, repair } => {
+            out.put_byte(10);
+            varint(out, journal.0);
+            put_repair(out, repair);
+        }
+        Change::PutAuditEntry(entry) => {
+            out.put_byte(11);
+            put_audit_entry(out, entry);
+        }
     }
 }
 
@@ -224,6 +235,11 @@ fn put_head(out: &mut impl Sink, head: &Head) {
     });
     varint(out, head.recent_saves.len() as u64);
     option(out, head.recent_saves.last(), |out, save| put_save_id(out, save.save_id));
+    // Version 1 has no such heads, and must compute the same hash for all others.
+    if head.is_revised() {
+        varint(out, u64::from(head.revisions));
+        varint(out, head.repaired_to.0);
+    }
 }
 
 fn put_append(out: &mut impl Sink, write: &StoredWrite, head: Option<&Head>) {

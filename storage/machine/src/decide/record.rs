@@ -10,16 +10,16 @@ pub(super) fn decide(shard: &ShardState, put: &PutRecord) -> Decision {
     let stored = shard.records.get(&put.key);
     // A retry, or a change that has the same effect.
     if stored == put.value.as_ref() {
-        return unchanged(Reply::PutRecord(RecordReply::Stored));
+        return unchanged(Reply::Record(RecordReply::Stored));
     }
     if stored.map(record_digest) != put.replaces {
-        return unchanged(Reply::PutRecord(RecordReply::Changed));
+        return unchanged(Reply::Record(RecordReply::Changed));
     }
     if stored.is_none() && shard.records.len() >= RECORDS_MAX {
-        return unchanged(Reply::PutRecord(RecordReply::Full));
+        return unchanged(Reply::Record(RecordReply::Full));
     }
     let change = Change::PutRecord { key: put.key.clone(), value: put.value.clone() };
-    Decision { reply: Reply::PutRecord(RecordReply::Stored), changes: vec![change] }
+    Decision { reply: Reply::Record(RecordReply::Stored), changes: vec![change] }
 }
 
 #[cfg(test)]
@@ -31,7 +31,7 @@ mod tests {
 
     fn put(shard: &mut ShardState, key: &str, old: Option<&'static str>, new: Option<&'static str>) -> RecordReply {
         let put = PutRecord::new(PersistenceId::new(key).expect("is valid"), old.map(Bytes::from).as_ref(), new.map(Bytes::from));
-        let Decision { reply: Reply::PutRecord(reply), changes } = decide(shard, &put) else { panic!("another reply") };
+        let Decision { reply: Reply::Record(reply), changes } = decide(shard, &put) else { panic!("another reply") };
         changes.iter().for_each(|change| shard.apply(change));
         reply
     }

@@ -16,6 +16,7 @@ use crate::command::Write;
 use crate::event::AtomicWrite;
 use crate::ids::{Position, Timestamp, WriterId};
 use crate::limits::WRITER_ID_BYTES_MAX;
+use crate::repair::Repair;
 use crate::reply::{Refusal, Reply, WriteOutcome, Written};
 use crate::view::View;
 
@@ -90,11 +91,16 @@ impl<V: View> Attempt<'_, V> {
             return Ok(Some(WriteOutcome::Refused(Refusal::Forgotten)));
         }
         let stored = self.view.stored_write(self.head.journal, atomic_write.first)?;
-        Ok(stored.filter(|stored| is_same(stored, &self.write.writer, atomic_write)).map(|stored| WriteOutcome::Stored {
-            previous: stored.previous,
-            position: stored.position,
-            timestamp: stored.timestamp,
-        }))
+        let is_alike = |stored: &StoredWrite| {
+            (stored.last, stored.count, &stored.writer) == (atomic_write.last, atomic_write.count, &self.write.writer)
+        };
+        let Some(StoredWrite { journal, first, last, previous, position, timestamp, body, .. }) = stored.filter(is_alike) else {
+            return Ok(None);
+        };
+        // They also erase replaced events at different times.
+        let original = if first <= self.head.repaired_to { self.view.repaired_digest(journal, first, last)? } else { None };
+        let is_same = original.map_or(body == atomic_write.body, |original| original == digest(&self.write.writer, atomic_write));
+        Ok(is_same.then_some(WriteOutcome::Stored { previous, position, timestamp }))
     }
 
     fn admit(&self, atomic_write: &AtomicWrite) -> Result<WriterStatus, Refusal> {
@@ -140,28 +146,27 @@ impl<V: View> Attempt<'_, V> {
         let Some(Change::Append(last)) = self.changes.last() else {
             return Decision { reply, changes: self.changes };
         };
+        let digest = digest_of(&last.writer, &last.body);
         self.head.last_write = Some(LastWrite {
             first: last.first,
             last: last.last,
             previous: last.previous,
             position: last.position,
             timestamp: last.timestamp,
-            digest: digest_of(&last.writer, &last.body),
+            digest,
         });
         if let Some(marks) = &self.write.marks {
             self.head.deleted_to = self.head.deleted_to.max(marks.deleted_to.min(self.head.highest));
             self.head.removed_to = self.head.removed_to.max(marks.removed_to.min(self.head.highest));
+            if marks.skipped == self.head.highest {
+                (self.head.repaired_to, self.head.revisions) = (marks.skipped, self.head.revisions.wrapping_add(1));
+                let repair = Repair { sequence_number: marks.skipped, write_digest: digest, content: None, is_skipped: true };
+                self.changes.push(Change::PutRepair { journal: self.head.journal, repair });
+            }
         }
         self.changes.insert(0, Change::Head { persistence_id: self.write.persistence_id.clone(), head: self.head });
         Decision { reply, changes: self.changes }
     }
-}
-
-fn is_same(stored: &StoredWrite, writer: &WriterId, atomic_write: &AtomicWrite) -> bool {
-    stored.last == atomic_write.last
-        && stored.count == atomic_write.count
-        && stored.writer == *writer
-        && stored.body == atomic_write.body
 }
 
 fn digest(writer: &WriterId, atomic_write: &AtomicWrite) -> u128 {
@@ -169,7 +174,7 @@ fn digest(writer: &WriterId, atomic_write: &AtomicWrite) -> u128 {
 }
 
 /// Distinguishes an atomic write from any other with the same sequence numbers. Persisted in heads, so it must never change.
-fn digest_of(writer: &WriterId, body: &[u8]) -> u128 {
+pub(crate) fn digest_of(writer: &WriterId, body: &[u8]) -> u128 {
     const BODY: usize = size_of::<u128>();
     let mut bytes = [0; BODY + WRITER_ID_BYTES_MAX];
     bytes[..BODY].copy_from_slice(&xxh3_128(body).to_le_bytes());

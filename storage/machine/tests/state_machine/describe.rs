@@ -22,7 +22,7 @@ pub fn reply(reply: &Reply) -> String {
         Reply::DeleteTo(Err(rejected)) => format!("delete: {}", refusal(rejected)),
         Reply::SnapshotChunk(Ok(chunks)) => format!("chunk: {chunks} there"),
         Reply::SnapshotChunk(Err(rejected)) => format!("chunk: {}", refusal(rejected)),
-        Reply::PutRecord(reply) => format!("record: {reply:?}"),
+        Reply::Record(reply) => format!("record: {reply:?}"),
         Reply::AbortUpload => "withdrawn".to_owned(),
         Reply::SaveSnapshot(Ok(saved)) => format!("save: number {}, timestamp {}", saved.save_number, saved.timestamp),
         Reply::SaveSnapshot(Err(rejected)) => format!("save: {}", refusal(rejected)),

@@ -33,7 +33,7 @@ fn random_commands_match_the_model() {
         .unwrap_or_else(|failure| panic!("{failure}"));
     // Check that the generator reaches every kind of reply, so that the test cannot pass vacuously.
     let mut sampler = proptest::test_runner::TestRunner::deterministic();
-    for _ in 0..300 {
+    for _ in 0..400 {
         let steps = vec(step(), 80).new_tree(&mut sampler).expect("the strategy generates a value").current();
         run_steps(&steps, &mut seen);
     }
@@ -52,6 +52,10 @@ fn random_commands_match_the_model() {
         "chunk",
         "idle upload dropped",
         "withdrawn",
+        "repaired",
+        "undeleted",
+        "revision refused",
+        "same after a repair",
     ];
     for kind in kinds {
         assert!(seen.get(kind).is_some_and(|count| *count >= 100), "{kind} is reached too rarely: {seen:?}");
@@ -98,6 +102,7 @@ fn apply_and_check(store: &mut MemoryStore, batch: &Batch, expected: &[Reply], m
     let uploads: Vec<(SaveId, u32, u64)> =
         store.shard().uploads.iter().map(|(id, upload)| (*id, upload.chunks, upload.bytes_total)).collect();
     assert_eq!(uploads, model.uploads());
+    assert!(store.audit_trail().map(|entry| entry.time.0).eq(model.audited.iter().copied()));
     assert_eq!(store.chunk_count(), model.chunk_count(), "no chunks are leaked");
 }
 

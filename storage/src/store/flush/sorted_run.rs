@@ -9,7 +9,9 @@ use cairn_machine::{JournalId, PersistenceId, Position, StoredWrite};
 use crate::engine::{Keyspace, KeyspaceView, RunRow, Scan};
 use crate::keys::position::WriteRef;
 use crate::keys::tag::Tagged;
-use crate::keys::{self, RowBuffer, beginning, chunk, head, meta, name, position, removal, snapshot, snapshot_chunk, tag};
+use crate::keys::{
+    self, RowBuffer, audit, beginning, chunk, head, meta, name, position, removal, repair, snapshot, snapshot_chunk, tag,
+};
 use crate::memtable::{JournalPart, Memtable, Removal};
 use crate::store::error::StoreError;
 use crate::store::gc::scheduler::rows_for_large_values;
@@ -61,7 +63,7 @@ impl<'a> Run<'a> {
         (chunks.clone().count() + snapshots) as u64 + rows_for_large_values(keyspace, chunks)
     }
 
-    pub(crate) fn rows(&self) -> impl Iterator<Item = RunRow> + '_ {
+    pub(crate) fn rows(&self, time_rows: Vec<RunRow>) -> impl Iterator<Item = RunRow> + '_ {
         let memtable = &self.frozen.memtable;
         let metas = std::iter::once((meta::key(), Some(meta::encode(&self.frozen.meta))));
         let (saved, mut buffer) = (&memtable.saved_heads, RowBuffer::default());
@@ -92,6 +94,9 @@ impl<'a> Run<'a> {
             let (key, value) = beginning::encode(found);
             (key, Some(value))
         });
+        let repairs = memtable.repairs.iter().map(|((journal, _), found)| repair::row(*journal, found));
+        let repairs_and_audit =
+            repairs.chain(memtable.audit_trail.values().map(audit::row)).map(|(key, value)| (key, Some(value)));
         metas
             .chain(heads)
             .chain(names)
@@ -102,6 +107,8 @@ impl<'a> Run<'a> {
             .chain(snapshot_chunks)
             .chain(removals)
             .chain(beginnings)
+            .chain(time_rows)
+            .chain(repairs_and_audit)
     }
 }
 

@@ -210,7 +210,7 @@ fn trim(chunks: &mut ChunkKeys<'_>, journal: JournalId, to: SequenceNumber, rows
                 rows.insert(tag::key(name, event.position), None);
             }
         })?;
-        let redacted = redacted(split, to)?;
+        let redacted = redacted(split, to, &[])?;
         is_changed |= redacted != *split;
         *split = redacted;
     }

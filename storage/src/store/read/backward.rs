@@ -3,11 +3,12 @@
 //! The read follows the chain of writes: each names the last sequence number of the one before it. Gaps in the numbers and
 //! deleted events therefore cost nothing, and a missing write is detected as in a forward replay.
 
-use cairn_machine::{JournalId, PersistenceId, SequenceNumber, StoredEvent, StoredWrite};
+use cairn_machine::{JournalId, PersistenceId, Position, Repair, SequenceNumber, StoredEvent, StoredWrite};
 use std::collections::VecDeque;
 
 use super::events::{CHUNK_BYTES, CHUNK_ROWS, Memory, SMALL_EVENTS_MAX, start};
 use super::queue::Size;
+use super::repairs::Repairs;
 use super::{Replay, ReplayPage, Watermarks, after, overflows, weight};
 use crate::engine::{Keyspace, Scan};
 use crate::keys::chunk;
@@ -43,9 +44,10 @@ impl Inner {
     ) -> Result<ReplayPage, StoreError> {
         let _reader = self.readers.enter();
         let mut memory = self.backward_memory(persistence_id, replay);
-        let head = self.replay_head(&mut memory, persistence_id, replay).await?.unwrap_or_default();
+        let head = self.replay_head(&mut memory, persistence_id, replay.captured).await?.unwrap_or_default();
         *removed_to = head.removed_to;
         let mut page = Page::new(replay, replay.captured.unwrap_or_else(|| Watermarks::from(&head)), head.removed_to);
+        page.repairs = memory.repairs;
         if page.wanted < page.start || replay.events_max == 0 {
             return Ok(ReplayPage { next: None, ..page.finish() });
         }
@@ -110,18 +112,20 @@ struct Page {
     stored_from: SequenceNumber,
     /// All events above this number have been returned.
     wanted: SequenceNumber,
+    repairs: Option<Box<Repairs>>,
     events: Vec<StoredEvent>,
     bytes: usize,
     /// Whether the event at `wanted` did not fit.
     is_full: bool,
-    is_cut: bool,
+    cut_at: Option<Position>,
 }
 
 impl Page {
     fn new(replay: Replay, watermarks: Watermarks, removed_to: SequenceNumber) -> Self {
         let (start, wanted) = (start(replay, watermarks), replay.to.min(watermarks.highest));
         let stored_from = start.max(after(removed_to));
-        Self { replay, watermarks, start, stored_from, wanted, events: Vec::new(), bytes: 0, is_full: false, is_cut: false }
+        let (repairs, events, cut_at) = Default::default();
+        Self { replay, watermarks, start, stored_from, wanted, repairs, events, bytes: 0, is_full: false, cut_at }
     }
 
     fn size(&self) -> Size {
@@ -162,12 +166,12 @@ impl Page {
     }
 
     fn take_events(&mut self, write: &StoredWrite) -> Result<(), StoreError> {
-        let count_before = self.events.len();
-        for event in self.candidates(write)?.iter().rev() {
+        let (count_before, repairs) = (self.events.len(), Repairs::of(&mut self.repairs, write)?);
+        for event in self.candidates(write, &repairs)?.iter().rev() {
             self.wanted = event.event.sequence_number;
             let weight = weight(event);
             if self.is_done() || overflows(self.bytes, weight, self.replay.bytes_max) {
-                (self.is_full, self.is_cut) = (true, self.events.len() > count_before);
+                (self.is_full, self.cut_at) = (true, (self.events.len() > count_before).then_some(event.position));
                 return Ok(());
             }
             self.bytes += weight;
@@ -178,12 +182,15 @@ impl Page {
     }
 
     /// The newest wanted events of a write: as many as can fit and one more, oldest first. A write can only be decoded forward.
-    fn candidates(&self, write: &StoredWrite) -> Result<VecDeque<StoredEvent>, StoreError> {
+    fn candidates(&self, write: &StoredWrite, repairs: &[Repair]) -> Result<VecDeque<StoredEvent>, StoreError> {
         let (mut newest, mut bytes) = (VecDeque::new(), 0);
         for event in write.events_from(self.start, self.watermarks.deleted_to) {
-            let event = event?;
+            let mut event = event?;
             if event.event.sequence_number > self.wanted {
                 break;
+            }
+            if !Repair::overlay(repairs, &mut event.event) && !self.replay.include_skipped {
+                continue;
             }
             bytes += weight(&event);
             newest.push_back(event);
@@ -201,7 +208,7 @@ impl Page {
 
     fn finish(self) -> ReplayPage {
         let next = (self.wanted >= self.start).then_some(self.wanted);
-        ReplayPage { events: self.events, next, is_cut: self.is_cut, watermarks: self.watermarks }
+        ReplayPage { events: self.events, next, cut_at: self.cut_at, watermarks: self.watermarks }
     }
 }
 

@@ -1,15 +1,16 @@
 //! Paginated replay of one journal.
 //!
-//! Events are immutable, so each page is an independent scan. A journal's writes form a chain, in which each records the
+//! Each page is an independent scan, with the repairs of its time. A journal's writes form a chain, in which each records the
 //! preceding sequence number. A page is returned only if its writes link up from start to end. A broken link is corruption,
 //! unless a concurrent permanent deletion caused it.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use cairn_machine::{Head, PersistenceId, ReplaySink, SequenceNumber, StoredEvent, StoredWrite};
+use cairn_machine::{Head, PersistenceId, Position, Repair, ReplaySink, SequenceNumber, StoredEvent, StoredWrite};
 
 use super::queue::Size;
+use super::repairs::Repairs;
 use super::{OVERHEAD_BYTES, after, known_head, overflows, weight};
 use crate::engine::{Keyspace, Scan};
 use crate::keys::chunk;
@@ -33,7 +34,7 @@ pub struct Replay {
     pub from: SequenceNumber,
     /// The last sequence number, inclusive.
     pub to: SequenceNumber,
-    /// The maximum number of events. At least one is returned if there is one. A page of raw writes ends early instead of
+    /// The maximum number of events. At least one is returned, unless the page has only skipped ones. A page of raw writes ends early instead of
     /// splitting a write.
     pub events_max: usize,
     /// The page ends with the event that reaches this many bytes, or with the raw write that does. A raw write is never larger
@@ -41,8 +42,27 @@ pub struct Replay {
     pub bytes_max: usize,
     /// Whether to include logically deleted events, marked as deleted.
     pub include_deleted: bool,
+    /// Whether to include skipped events, which are not marked.
+    pub include_skipped: bool,
+    /// Whether the previous page announced the event at `from`. That is then returned even if it has been skipped since, because a
+    /// subscriber takes its absence for a deletion of the whole write.
+    pub continues_write: bool,
     /// The watermarks returned with the first page of this replay, or `None` for the first page.
     pub captured: Option<Watermarks>,
+}
+
+impl Replay {
+    /// All visible events, on one page.
+    pub const ALL: Self = Self {
+        from: SequenceNumber(1),
+        to: SequenceNumber::MAX,
+        events_max: usize::MAX,
+        bytes_max: usize::MAX,
+        include_deleted: false,
+        include_skipped: false,
+        continues_write: false,
+        captured: None,
+    };
 }
 
 /// A journal's watermarks at the start of a replay. All pages of the replay use them.
@@ -77,8 +97,8 @@ pub struct ReplayPage<Events = Vec<StoredEvent>> {
     pub events: Events,
     /// Where the next page starts, or `None` if the replay has reached the end of its range or of the captured state.
     pub next: Option<SequenceNumber>,
-    /// Whether the page ends in the middle of an atomic write.
-    pub is_cut: bool,
+    /// If the page ends in the middle of an atomic write, the position of the next event.
+    pub cut_at: Option<Position>,
     /// Pass this as [`Replay::captured`] for the next page.
     pub watermarks: Watermarks,
 }
@@ -129,6 +149,7 @@ pub(super) struct Memory {
     /// Sequence numbers up to this one are in the engine. `None` means that all are.
     pub previous: Option<SequenceNumber>,
     pub keyspace: Arc<dyn Keyspace>,
+    pub repairs: Option<Box<Repairs>>,
 }
 
 impl Memory {
@@ -136,7 +157,9 @@ impl Memory {
     pub(super) fn new(state: &State, persistence_id: &PersistenceId) -> Self {
         let head = known_head(state, persistence_id);
         let previous = head.as_ref().and_then(|head| state.previous(head.journal));
-        Self { head, has_all_heads: state.has_all_heads(), writes: Vec::new(), previous, keyspace: Arc::clone(&state.keyspace) }
+        let repairs = head.as_ref().and_then(|head| Repairs::new(state, head.journal, head.repaired_to));
+        let (has_all_heads, keyspace) = (state.has_all_heads(), Arc::clone(&state.keyspace));
+        Self { head, has_all_heads, writes: Vec::new(), previous, keyspace, repairs }
     }
 }
 
@@ -160,7 +183,7 @@ impl Inner {
         &self,
         memory: &mut Memory,
         persistence_id: &PersistenceId,
-        replay: Replay,
+        captured: Option<Watermarks>,
     ) -> Result<Option<Head>, StoreError> {
         let head = match memory.head.take() {
             Some(head) => Some(head),
@@ -168,10 +191,11 @@ impl Inner {
             // Read the head from the engine. Memory may have received newer writes by now, which `memory` does not contain.
             None => {
                 let (keyspace, persistence_id) = (Arc::clone(&memory.keyspace), persistence_id.clone());
-                self.reads.run(Size::Small, move || read_head(&*keyspace, &persistence_id)).await?
+                let head = self.reads.run(Size::Small, move || read_head(&*keyspace, &persistence_id)).await?;
+                head.inspect(|head| memory.repairs = Repairs::flushed(&memory.keyspace, head))
             }
         };
-        if replay.captured.is_some_and(|captured| captured.highest > head.as_ref().map(|head| head.highest).unwrap_or_default()) {
+        if captured.is_some_and(|captured| captured.highest > head.as_ref().map(|head| head.highest).unwrap_or_default()) {
             return Err(StoreError::Replaced);
         }
         Ok(head)
@@ -186,13 +210,13 @@ impl Inner {
         expecting: fn(usize) -> Events,
         removed_to: &mut SequenceNumber,
     ) -> Result<ReplayPage<Events>, StoreError> {
-        let Some(head) = self.replay_head(&mut memory, persistence_id, replay).await? else {
+        let Some(head) = self.replay_head(&mut memory, persistence_id, replay.captured).await? else {
             let watermarks = replay.captured.unwrap_or_default();
-            return Ok(ReplayPage { events: expecting(0), next: None, is_cut: false, watermarks });
+            return Ok(ReplayPage { events: expecting(0), next: None, cut_at: None, watermarks });
         };
         *removed_to = head.removed_to;
         let watermarks = replay.captured.unwrap_or_else(|| Watermarks::from(&head));
-        let mut page = Page::new(replay, watermarks, expecting);
+        let mut page = Page { repairs: memory.repairs, ..Page::new(replay, watermarks, expecting) };
         if page.start > page.end || replay.events_max == 0 {
             return Ok(page.into_page(None));
         }
@@ -286,14 +310,16 @@ struct Page<Events> {
     end: SequenceNumber,
     /// The last sequence number of the previous write.
     linked_to: Option<SequenceNumber>,
+    repairs: Option<Box<Repairs>>,
     /// Reused decode buffer. It is boxed because the page moves between threads.
     current: Box<StoredEvent>,
     events: Events,
     count: usize,
     bytes: usize,
     has_raw_write: bool,
+    has_skipped: bool,
     next: Option<SequenceNumber>,
-    is_cut: bool,
+    cut_at: Option<Position>,
     is_done: bool,
 }
 
@@ -307,13 +333,15 @@ impl<Events: ReplaySink> Page<Events> {
             replay,
             watermarks,
             linked_to: None,
+            repairs: None,
             current: Box::default(),
             events: expecting(numbers.min(replay.events_max).min(EVENTS_EXPECTED_MAX)),
             count: 0,
             bytes: 0,
             has_raw_write: false,
+            has_skipped: false,
             next: None,
-            is_cut: false,
+            cut_at: None,
             is_done: false,
         }
     }
@@ -347,10 +375,11 @@ impl<Events: ReplaySink> Page<Events> {
             self.is_done = true;
             return Ok(ControlFlow::Break(()));
         }
+        let repairs = Repairs::of(&mut self.repairs, write)?;
         if self.defers_raw_write(write) {
             self.next = Some(write.first);
-        } else if !self.take_raw(write)? {
-            self.take_events(write)?;
+        } else if !repairs.is_empty() || !self.take_raw(write)? {
+            self.take_events(write, &repairs)?;
         }
         self.is_done = self.next.is_some() || write.last >= self.end;
         Ok(if self.is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
@@ -387,17 +416,21 @@ impl<Events: ReplaySink> Page<Events> {
     }
 
     /// Decodes and adds the events of `write` that belong on the page.
-    fn take_events(&mut self, write: &StoredWrite) -> Result<(), StoreError> {
-        let mut reading = write.read_from(self.start, self.watermarks.deleted_to)?;
+    fn take_events(&mut self, write: &StoredWrite, repairs: &[Repair]) -> Result<(), StoreError> {
+        let (mut reading, count_before) = (write.read_from(self.start, self.watermarks.deleted_to)?, self.count);
         while reading.next_into(&mut self.current)? {
-            let event = &*self.current;
-            if event.event.sequence_number > self.end {
+            let is_visible = Repair::overlay(repairs, &mut self.current.event) || self.replay.include_skipped;
+            let (event, number) = (&*self.current, self.current.event.sequence_number);
+            if number > self.end {
                 break;
+            }
+            if !(is_visible || self.replay.continues_write && number == self.replay.from) {
+                self.has_skipped = true;
+                continue;
             }
             let weight = weight(event);
             if self.is_full() || overflows(self.bytes, weight, self.replay.bytes_max) {
-                self.next = Some(event.event.sequence_number);
-                self.is_cut = event.event.sequence_number > write.first;
+                (self.next, self.cut_at) = (Some(number), (self.count > count_before).then_some(event.position));
                 break;
             }
             self.bytes += weight;
@@ -412,7 +445,7 @@ impl<Events: ReplaySink> Page<Events> {
     }
 
     fn into_page(self, next: Option<SequenceNumber>) -> ReplayPage<Events> {
-        ReplayPage { events: self.events, next, is_cut: self.is_cut, watermarks: self.watermarks }
+        ReplayPage { events: self.events, next, cut_at: self.cut_at, watermarks: self.watermarks }
     }
 
     /// Returns the page, or an error if the writes seen do not reach its end.
@@ -424,7 +457,7 @@ impl<Events: ReplaySink> Page<Events> {
         }
         // The limits may have truncated the in-memory part. The writes so far are linked, and the next page continues after them.
         match self.linked_to {
-            Some(linked_to) if self.count > 0 => Ok(self.into_page(Some(after(linked_to)))),
+            Some(linked_to) if self.count > 0 || self.has_skipped => Ok(self.into_page(Some(after(linked_to)))),
             _ => Err(StoreError::corrupt(format!("the writes from {} to {} are missing", self.start, self.end))),
         }
     }
@@ -471,7 +504,7 @@ mod tests {
         }
         for (events_max, is_cut) in [(1, true), (2, true), (3, false), (4, true), (6, false)] {
             let page = harness.store().read_events(&id("a"), Replay { events_max, ..replay_from(1) }).await.expect("reads");
-            assert_eq!(page.is_cut, is_cut, "after {events_max}");
+            assert_eq!(page.cut_at, is_cut.then_some(Position(events_max as u64 + 1)), "after {events_max}");
         }
     }
 

@@ -47,6 +47,8 @@ pub struct PositionsRead {
     pub slices: Option<(u16, u16)>,
     /// The times of the events to return.
     pub times: TimeRange,
+    /// Whether the previous page announced the event at `from`. See [`Replay::continues_write`](super::Replay::continues_write).
+    pub continues_write: bool,
 }
 
 impl PositionsRead {
@@ -59,6 +61,7 @@ impl PositionsRead {
         include_deleted: false,
         slices: None,
         times: TimeRange::ALL,
+        continues_write: false,
     };
 }
 

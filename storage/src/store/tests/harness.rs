@@ -7,23 +7,23 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_machine::{
-    AtomicWrite, Batch, Beginning, Command, Criteria, DeleteTo, Event, Head, MemoryStore, Payload, PersistenceId, Position,
-    ReplaySink, Reply, SaveId, SaveNumber, SaveSnapshot, SequenceNumber, ShardId, Slice, SnapshotChunk, SnapshotData,
-    StoredEvent, StoredWrite, Timestamp, View, Write, WriterId,
+    AtomicWrite, AuditEntry, AuditKey, Batch, Beginning, Command, Criteria, DeleteTo, Event, EventContent, Head, MemoryStore,
+    Payload, PersistenceId, Position, Repair, ReplaySink, Reply, Revise, Revision, SaveId, SaveNumber, SaveSnapshot,
+    SequenceNumber, ShardId, Slice, SnapshotChunk, SnapshotData, StoredEvent, StoredWrite, Timestamp, View, Write, WriterId,
 };
 use tokio::sync::watch;
 use uuid::Uuid;
 
 use crate::blocking::{Blocking, Job};
 use crate::checkpoint::tests::{frames, install};
-use crate::engine::Engine;
 use crate::engine::Scan;
+use crate::engine::{CompactionOutcome, Engine};
 use crate::entry::EntryId;
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 use crate::keys::{Family, chunk};
 use crate::memory_engine::{MemoryDisk, MemoryEngine};
 use crate::store::gc::positions::PositionGc;
-use crate::store::{PositionsRead, Replay, ShardStore, StoreError, StoreSettings, Watermarks};
+use crate::store::{PositionsRead, Replay, ShardStore, StoreError, StoreSettings};
 
 pub(crate) const SHARD: ShardId = ShardId(3);
 
@@ -230,6 +230,25 @@ impl Harness {
         keyspace.ingest(&mut std::iter::once((keys[which].clone(), None))).expect("ingests");
     }
 
+    /// The command that gives the first event from `number` on a payload, if one is given, and skips or shows it.
+    pub(crate) fn repair(&self, name: &str, number: u64, payload: Option<&str>, is_skipped: bool) -> Option<Command> {
+        let (write, repairs) = self.model.write_with_repairs(self.model.journal(&id(name))?.journal, SequenceNumber(number))?;
+        let event = write.events_from(SequenceNumber(number), SequenceNumber(0)).next()?.expect("decodes").event;
+        let old = Repair::current(write, &repairs, event.sequence_number);
+        let payload = payload.map(|text| Payload { bytes: text.to_owned().into(), ..Payload::default() });
+        let content = payload.map(|payload| EventContent { payload, ..EventContent::default() }).or(old.content.clone());
+        self.revise(name, Revision::Repair(Repair { content, is_skipped, ..old }))
+    }
+
+    pub(crate) fn revise(&self, name: &str, revision: Revision) -> Option<Command> {
+        let (revisions_read, audit) = (self.model.journal(&id(name))?.revisions, audit_entry(self.applied_index()));
+        Some(Command::Revise(Box::new(Revise { persistence_id: id(name), revisions_read, revision, audit })))
+    }
+
+    pub(crate) async fn purge_rows(&self) {
+        assert_eq!(self.store().purge_rows().await, Ok(CompactionOutcome::Done));
+    }
+
     /// Runs one step of position record GC.
     pub(crate) fn collapse_positions(&self) {
         PositionGc::default().step(&*self.store().inner.keyspace()).expect("collapses");
@@ -288,9 +307,36 @@ pub(crate) async fn check(store: &ShardStore, model: &MemoryStore) {
         assert_eq!(store.head(persistence_id).await.expect("reads"), Some(journal.head.clone()));
         check_replay(store, model, persistence_id).await;
         check_snapshots(store, model, persistence_id).await;
+        check_repairs(store, model, persistence_id, &journal.head).await;
     }
+    check_audit_trail(store, model).await;
     check_positions(store, model).await;
     check_beginnings(store, model).await;
+}
+
+/// Bodies may be purged, and so may the repairs of deleted events.
+async fn check_repairs(store: &ShardStore, model: &MemoryStore, persistence_id: &PersistenceId, head: &Head) {
+    let live =
+        |repairs: Vec<Repair>| Vec::from_iter(repairs.into_iter().filter(|repair| repair.sequence_number > head.removed_to));
+    for number in [head.removed_to, head.repaired_to, head.highest].into_iter().flat_map(|at| [at, SequenceNumber(at.0 + 1)]) {
+        let (_, found) = store.read_write(persistence_id, number).await.expect("reads");
+        let expected = model.write_with_repairs(head.journal, number).filter(|_| number > head.removed_to);
+        assert_eq!(
+            found.map(|found| (found.write.position, live(found.repairs))),
+            expected.map(|(write, repairs)| (write.position, live(repairs)))
+        );
+    }
+}
+
+async fn check_audit_trail(store: &ShardStore, model: &MemoryStore) {
+    let (mut found, mut before) = (Vec::new(), AuditKey { time: Timestamp(i64::MAX), digest: 0 });
+    while let page = store.audit_trail(before, 2).await.expect("reads")
+        && let Some(last) = page.last()
+    {
+        before = last.key();
+        found.extend(page);
+    }
+    assert!(found.iter().eq(model.audit_trail().rev()), "{found:?}");
 }
 
 async fn check_journals(store: &ShardStore, expected: &[(PersistenceId, Head)]) {
@@ -384,7 +430,7 @@ async fn check_replay(store: &ShardStore, model: &MemoryStore, persistence_id: &
         {
             for (events_max, bytes_max) in [(1, usize::MAX), (3, usize::MAX), (1000, 1), (1000, 100), (1000, usize::MAX)] {
                 let (from, to) = (SequenceNumber(from), SequenceNumber(to));
-                let replay = Replay { from, to, events_max, bytes_max, include_deleted, captured: None };
+                let replay = Replay { from, to, events_max, bytes_max, include_deleted, ..Replay::ALL };
                 let expected = match include_deleted {
                     true => model.replay_with_deleted(persistence_id, from, to, usize::MAX),
                     false => model.replay(persistence_id, from, to, usize::MAX),
@@ -578,12 +624,10 @@ pub(crate) fn save(name: &str, number: u64, save: u128, saves_read: u64, data: S
 }
 
 pub(crate) fn replay_from(from: u64) -> Replay {
-    Replay {
-        from: SequenceNumber(from),
-        to: SequenceNumber::MAX,
-        events_max: 1000,
-        bytes_max: usize::MAX,
-        include_deleted: false,
-        captured: None::<Watermarks>,
-    }
+    Replay { from: SequenceNumber(from), events_max: 1000, ..Replay::ALL }
+}
+
+/// An entry whose time is `number`.
+pub(crate) fn audit_entry(number: u64) -> AuditEntry {
+    AuditEntry { time: Timestamp(number.cast_signed() - 2), bytes: format!("entry {number}").into() }
 }

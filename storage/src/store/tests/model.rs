@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use cairn_machine::{
-    AbortUpload, AtomicWrite, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, Event, SaveId,
-    SequenceNumber, SnapshotChunk, SnapshotData, Write, WriterEpoch,
+    AbortUpload, AtomicWrite, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, Event, Revision,
+    SaveId, SequenceNumber, SnapshotChunk, SnapshotData, Write, WriterEpoch,
 };
 use proptest::prelude::*;
 use uuid::Uuid;
@@ -17,6 +17,7 @@ enum Step {
     Entry(Vec<Proposal>),
     Flush,
     CollapsePositions,
+    Purge,
     Restart,
     /// Continues on a replica that has applied some of the entries and then installs a checkpoint.
     Install(usize),
@@ -74,6 +75,16 @@ enum Proposal {
         name: u8,
         to: u64,
     },
+    Repair {
+        name: u8,
+        back: u64,
+        size: Option<usize>,
+        skips: bool,
+    },
+    Undelete {
+        name: u8,
+        count: u64,
+    },
     /// Repeats an earlier command.
     Again(usize),
 }
@@ -85,6 +96,9 @@ fn proposals() -> impl Strategy<Value = Proposal> {
             .prop_map(|(name, writer, back, writes, marks)| Proposal::Write { name, writer, back: back.saturating_sub(4), writes, marks }),
         1 => (name.clone(), 0..3u8).prop_map(|(name, writer)| Proposal::Claim { name, writer }),
         2 => (name.clone(), 0..9u64, any::<bool>()).prop_map(|(name, back, permanent)| Proposal::Delete { name, back, permanent }),
+        6 => (name.clone(), 0..8u64, proptest::option::of(0..150usize), any::<bool>())
+            .prop_map(|(name, back, size, skips)| Proposal::Repair { name, back, size, skips }),
+        1 => (name.clone(), 0..3u64).prop_map(|(name, count)| Proposal::Undelete { name, count }),
         2 => (name.clone(), 0..4u128, 0..3u32, 1..300usize)
             .prop_map(|(name, save, index, size)| Proposal::Chunk { name, save, index, size }),
         1 => (name.clone(), 0..4u128).prop_map(|(name, save)| Proposal::AbortUpload { name, save }),
@@ -93,7 +107,7 @@ fn proposals() -> impl Strategy<Value = Proposal> {
         2 => (name.clone(), 0..20u128, 0..6u64, 0..700usize).prop_map(|(name, save, at, size)| Proposal::Save { name, save, at, size }),
         1 => (name.clone(), 0..6u64).prop_map(|(name, at)| Proposal::DeleteSnapshot { name, at }),
         1 => (name, 0..6u64).prop_map(|(name, to)| Proposal::DeleteSnapshots { name, to }),
-        2 => any::<usize>().prop_map(Proposal::Again),
+        4 => any::<usize>().prop_map(Proposal::Again),
     ]
 }
 
@@ -102,6 +116,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         16 => proptest::collection::vec(proposals(), 1..6).prop_map(Step::Entry),
         2 => Just(Step::Flush),
         2 => Just(Step::CollapsePositions),
+        2 => Just(Step::Purge),
         2 => Just(Step::Restart),
         1 => any::<usize>().prop_map(Step::Install),
         1 => Just(Step::Check),
@@ -133,7 +148,11 @@ fn command(harness: &Harness, proposal: &Proposal) -> Option<Command> {
             let (persistence_id, writer) = (id(&name(number)), writer(&format!("w{by}")));
             let below_last = |by: u64| SequenceNumber((next - 1).saturating_sub(by));
             let marks = marks.map(|(live, hidden)| {
-                Box::new(DeleteMarks { deleted_to: below_last(live), removed_to: below_last(live + hidden) })
+                Box::new(DeleteMarks {
+                    deleted_to: below_last(live),
+                    removed_to: below_last(live + hidden),
+                    skipped: below_last(hidden),
+                })
             });
             Command::Write(Write { persistence_id, writer, epoch: None, after: None, atomic_writes: atomic_writes.into(), marks })
         }
@@ -181,6 +200,14 @@ fn command(harness: &Harness, proposal: &Proposal) -> Option<Command> {
             writer: writer(""),
             epoch: None,
         }),
+        Proposal::Repair { name: number, back, size, skips } => {
+            let payload = size.map(|size| "r".repeat(size));
+            harness.repair(&name(number), highest(number).saturating_sub(back), payload.as_deref(), skips)?
+        }
+        Proposal::Undelete { name: number, count } => {
+            let to = harness.model.journal(&id(&name(number)))?.deleted_to;
+            harness.revise(&name(number), Revision::Undelete { from: SequenceNumber(to.0.saturating_sub(count)), to })?
+        }
         Proposal::Again(which) => {
             let before: Vec<&Command> = harness.log.iter().flat_map(|applied| &applied.batch.commands).collect();
             before.get(which.checked_rem(before.len())?).map(|command| (*command).clone())?
@@ -205,6 +232,7 @@ async fn run(backend: Backend, memtable_bytes_max: usize, steps: Vec<Step>) {
             }
             Step::Flush => harness.flush().await,
             Step::CollapsePositions => harness.collapse_positions(),
+            Step::Purge => harness.purge_rows().await,
             Step::Restart => harness.restart().await,
             Step::Install(applied) => harness.move_by_checkpoint(applied % (harness.log.len() + 1)).await,
             Step::Check => harness.check().await,

@@ -14,7 +14,7 @@ use crate::engine::{CompactionOutcome, Scan};
 use crate::keys::Family;
 use crate::memory_engine::MemoryDisk;
 
-const SECRET: &str = "a-secret";
+pub(super) const SECRET: &str = "a-secret";
 /// Sizes of values that are stored in an SST and in a blob file, in repetitions of the secret.
 const SIZES: [usize; 2] = [1, 200];
 
@@ -22,19 +22,19 @@ fn has_secret(bytes: &[u8]) -> bool {
     bytes.windows(SECRET.len()).any(|bytes| bytes == SECRET.as_bytes())
 }
 
-fn files_below(dir: &Path) -> usize {
+pub(super) fn files_below(dir: &Path) -> usize {
     let paths = std::fs::read_dir(dir).into_iter().flatten().map(|entry| entry.expect("lists").path());
     let count = |path: &Path| std::fs::read(path).map_or_else(|_| files_below(path), |bytes| has_secret(&bytes).into());
     paths.map(|path| count(&path)).sum()
 }
 
-fn dir(harness: &Harness) -> &Path {
+pub(super) fn dir(harness: &Harness) -> &Path {
     let Backend::Fjall(dir) = &harness.backend else { panic!("the backend has no files") };
     dir.path()
 }
 
 /// An event with the secret in every field.
-fn secret(number: u64, size: usize) -> Event {
+pub(super) fn secret(number: u64, size: usize) -> Event {
     let payload = Payload { serializer_id: 1, manifest: SECRET.to_owned(), bytes: SECRET.repeat(size).into() };
     let metadata = Some(Payload { bytes: SECRET.into(), ..payload.clone() });
     Event { payload, metadata, adapter_manifest: SECRET.to_owned(), ..event(number, &[SECRET, "red"]) }
@@ -77,7 +77,7 @@ async fn store_and_delete(harness: &mut Harness) {
     harness.apply(deletions).await;
 }
 
-async fn purge(harness: &Harness) {
+pub(super) async fn purge(harness: &Harness) {
     assert_eq!(harness.store().purge_rows().await, Ok(CompactionOutcome::Done));
     assert_eq!(harness.store().purge_files().await, Ok(CompactionOutcome::Done));
 }
@@ -159,7 +159,7 @@ async fn crash_at_any_ingestion_loses_nothing_and_the_next_purge_completes() {
         super::harness::check_once(harness.store(), &harness.model).await;
         purge(&harness).await;
         super::harness::check_once(harness.store(), &harness.model).await;
-        let (from, to) = (Family::Meta.start(), Family::Beginning.end());
+        let (from, to) = (Family::Meta.start(), Family::Audit.end());
         let rows = harness.store().inner.keyspace().scan(Scan::ascending(&from, &to, usize::MAX, usize::MAX)).expect("scans");
         assert!(!rows.iter().any(|(key, value)| has_secret(key) || has_secret(value)), "after {ingestions} ingestions");
         if !has_crashed {

@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::program::{Program, is_output_closed};
-use super::view::suggest;
 use crate::client::cluster::connect;
 use crate::commands::journal::view::EventView;
 use crate::exit::{Exit, ExitError};
@@ -241,7 +240,7 @@ impl Member<'_> {
     }
 
     fn suggest(&self, subcommand: &str) -> String {
-        suggest(self.options, subcommand, &[&self.arguments.name])
+        self.options.suggest(&format!("consumer {subcommand}"), &[&self.arguments.name])
     }
 }
 

@@ -6,7 +6,7 @@ use cairn_client::v1::{self, GroupState};
 use serde::Serialize;
 
 use crate::global_options::GlobalOptions;
-use crate::output::{Format, Row, line, one_line, shell_quoted};
+use crate::output::{Format, Row, line, one_line};
 
 /// One group. The field names are a stable interface.
 #[derive(Serialize)]
@@ -138,14 +138,15 @@ impl GroupView {
     fn advice(&self, options: &GlobalOptions) -> Vec<(&'static str, String)> {
         let mut advice = Vec::new();
         if self.members.is_empty() {
-            advice.push(("No member is connected. To start one:", suggest(options, "run", &[&self.name]) + " -- COMMAND"));
+            advice
+                .push(("No member is connected. To start one:", options.suggest("consumer run", &[&self.name]) + " -- COMMAND"));
         }
         if self.wire_state == GroupState::Stopped {
             let why = "The group delivers nothing, because it cannot park another id. Fix the cause, and then run:";
-            advice.push((why, suggest(options, "retry", &[&self.name])));
+            advice.push((why, options.suggest("consumer retry", &[&self.name])));
         } else if !self.parked.is_empty() {
             let why = "The events of a parked id wait, and are not in the lag. Fix the cause, and then run:";
-            advice.push((why, suggest(options, "retry", &[&self.name])));
+            advice.push((why, options.suggest("consumer retry", &[&self.name])));
         }
         if let Some(first) = self.blocked().next() {
             let why = if first.last_sequence_number > first.sequence_number {
@@ -156,7 +157,8 @@ impl GroupView {
                 "To give up on an event, and deliver the later ones of its id:"
             };
             let number = first.sequence_number.to_string();
-            advice.push((why, suggest(options, &format!("skip --number {number}"), &[&self.name, &first.persistence_id])));
+            advice
+                .push((why, options.suggest(&format!("consumer skip --number {number}"), &[&self.name, &first.persistence_id])));
         }
         advice
     }
@@ -174,20 +176,6 @@ pub(super) fn filter(tag: Option<&str>, prefix: &str) -> String {
         (Some(tag), "") => format!("tag {tag:?}"),
         (Some(tag), prefix) => format!("tag {tag:?} and prefix {prefix:?}"),
     }
-}
-
-/// A command line to paste. It repeats the flag that chose the cluster, or it could act on another one.
-pub(super) fn suggest(options: &GlobalOptions, subcommand: &str, values: &[&str]) -> String {
-    let cluster = match &options.context {
-        Some(context) if options.has_context_flag => format!(" --context {}", shell_quoted(context)),
-        _ if options.endpoints_origin == Some("--endpoints") => {
-            format!(" --endpoints {}", shell_quoted(&options.endpoints.join(",")))
-        }
-        _ => String::new(),
-    };
-    let separator = if values.iter().any(|value| value.starts_with('-')) { " --" } else { "" };
-    let values = Vec::from_iter(values.iter().copied().map(shell_quoted)).join(" ");
-    format!("cairn{cluster} consumer {subcommand}{separator} {values}")
 }
 
 impl Row for GroupView {

@@ -1,12 +1,41 @@
-//! `cairn journal delete-to`: deletes a journal's events up to a sequence number.
+//! `cairn journal delete-to` and `undelete`.
 
-use cairn_client::Deletion;
+use cairn_client::{Deletion, v1};
 use cairn_machine::SequenceNumber;
+use clap::{Args, value_parser};
 use serde::Serialize;
 
 use crate::client::cluster::connect;
+use crate::commands::audit;
 use crate::global_options::GlobalOptions;
-use crate::output::{Format, line};
+use crate::output::{Format, line, one_line};
+
+pub const UNDELETE_HELP: &str = "Recoveries and new queries see the events again. A subscriber or consumer group\n\
+                                 that passed them meanwhile does not get them.";
+
+/// Arguments of `cairn journal undelete`.
+#[derive(Debug, Args)]
+pub struct UndeleteArguments {
+    /// Persistence id.
+    persistence_id: String,
+    /// Keep the events before this one deleted.
+    #[arg(long, value_name = "N", value_parser = value_parser!(i64).range(1..))]
+    from: Option<i64>,
+    /// Only report what it would restore.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// The field names are a stable interface.
+#[derive(Serialize)]
+struct UndeletedView<'a> {
+    persistence_id: &'a str,
+    changed: bool,
+    from: Option<i64>,
+    to: Option<i64>,
+    removed_to: i64,
+    dry_run: bool,
+}
 
 #[derive(Serialize)]
 struct DeletedView {
@@ -33,27 +62,62 @@ pub(super) async fn run(
     dry_run: bool,
     options: &GlobalOptions,
 ) -> anyhow::Result<()> {
-    let journal = connect(options).await?.journal(id)?;
+    let cairn = connect(options).await?;
+    let journal = cairn.journal(id)?;
+    let known = journal.highest().await?;
+    let (from, to) = (if permanent { known.removed_to } else { known.deleted_to }.0 + 1, to.min(known.highest));
     let (deleted_to, highest, advice) = if dry_run {
-        let known = journal.highest().await?;
-        let (from, to) = (if permanent { known.removed_to } else { known.deleted_to }.0 + 1, to.min(known.highest));
         let advice =
             if from <= to.0 { format!("Would delete events {from} to {to}.") } else { "Would delete nothing.".to_owned() };
         (known.deleted_to.max(to), known.highest, advice)
     } else {
+        if from <= to.0 {
+            let detail = format!("events {from} to {to}{}", if permanent { ", permanently" } else { "" });
+            audit::record_deletion(&cairn, journal.persistence_id(), false, detail).await?;
+        }
         let deleted = journal.delete_to(to, if permanent { Deletion::Permanent } else { Deletion::Logical }).await?;
-        let advice = match (deleted.deleted_to.0, permanent) {
-            (0, _) => "Nothing was deleted.",
-            (_, true) => "To erase the events from the nodes' files, run `cairn cluster purge`.",
+        let purge = options.suggest("cluster purge", &[]);
+        let advice = match (from > to.0, permanent) {
+            (true, _) => "Nothing was deleted.".to_owned(),
+            (_, true) => format!("To erase the events from the nodes' files, run `{purge}`."),
             (_, false) => {
-                "The events are hidden, and `cairn journal read --deleted` still prints them. To erase them, repeat this \
-                           command with --permanent, and run `cairn cluster purge`."
+                let undelete = one_line(&options.suggest(&format!("journal undelete --from {from}"), &[id]));
+                // With the number, since `all` would also cover the events that are written meanwhile.
+                let erase = one_line(&options.suggest("journal delete-to --permanent", &[id, &to.to_string()]));
+                format!(
+                    "The events are hidden. To undo that, run `{undelete}`.\n\
+                     To erase all events up to {to}, run `{erase}` and then `{purge}`."
+                )
             }
         };
-        (deleted.deleted_to, deleted.highest, advice.to_owned())
+        (deleted.deleted_to, deleted.highest, advice)
     };
     // Events above `to` that an earlier request deleted may be only logically deleted.
     let deleted_to = if permanent { deleted_to.min(to) } else { deleted_to }.0;
     options.output.record(&DeletedView { persistence_id: id.to_owned(), deleted_to, highest: highest.0, permanent, dry_run })?;
     if options.output == Format::Json { Ok(()) } else { line(format_args!("\n{advice}")) }
+}
+
+pub(super) async fn undelete(arguments: &UndeleteArguments, options: &GlobalOptions) -> anyhow::Result<()> {
+    let &UndeleteArguments { ref persistence_id, from, dry_run } = arguments;
+    let first = from.unwrap_or(1);
+    let request = v1::UndeleteRequest { persistence_id: persistence_id.clone(), from: first, dry_run, revisions: None };
+    let v1::UndeleteResponse { from, to, removed_to, .. } = connect(options).await?.maintenance().undelete(request).await?;
+    let changed = to > 0;
+    let mut lines = vec![match (changed, dry_run) {
+        (false, _) => format!("{persistence_id} has no logically deleted events from {first} on. Nothing was changed."),
+        (true, true) => format!("Would restore events {from} to {to} of {persistence_id}."),
+        (true, false) => format!("Restored events {from} to {to} of {persistence_id}."),
+    }];
+    if removed_to >= first {
+        lines.push(format!("Events up to {removed_to} are permanently deleted; only a backup may have them."));
+    }
+    if changed {
+        lines.push(
+            "An actor that has recovered since the deletion must restart, and its later snapshots lack the events.".to_owned(),
+        );
+        lines.push("A subscriber or consumer group that passed them meanwhile does not get them.".to_owned());
+    }
+    let (from, to) = (changed.then_some(from), changed.then_some(to));
+    options.output.record_or_lines(&UndeletedView { persistence_id, changed, from, to, removed_to, dry_run }, &lines)
 }

@@ -60,6 +60,32 @@ impl EventView {
     }
 }
 
+impl EventView {
+    /// One line for each fact, and then the payload if it is wanted.
+    pub fn details(&self, more: impl IntoIterator<Item = (&'static str, String)>, with_payload: bool) -> Vec<String> {
+        let metadata = |metadata: &PayloadView| {
+            format!("serializer id {}, manifest {:?}: {}", metadata.serializer_id, metadata.manifest, metadata.content.text())
+        };
+        let facts = [
+            ("event", format!("{} of {}", self.sequence_number, self.persistence_id)),
+            ("stored", self.stored.clone()),
+            ("writer", self.writer.clone()),
+            ("tags", self.tags.join(" ")),
+            ("serializer id", self.payload.serializer_id.to_string()),
+            ("manifest", self.payload.manifest.clone()),
+            ("adapter manifest", self.adapter_manifest.clone()),
+            ("metadata", self.metadata.as_ref().map(metadata).unwrap_or_default()),
+            ("bytes", self.payload.bytes.to_string()),
+        ];
+        let facts = facts.into_iter().chain(more).filter(|(_, value)| !value.is_empty());
+        let mut lines = Vec::from_iter(facts.map(|(name, value)| format!("{name:17} {value}")));
+        if with_payload {
+            lines.extend([String::new()].into_iter().chain(self.payload.content.lines()));
+        }
+        lines
+    }
+}
+
 impl PayloadView {
     fn of(payload: &Payload) -> Self {
         let content = Content::of(payload.serializer_id, &payload.bytes);

@@ -245,7 +245,7 @@ async fn import(file: &mut InputFile, cairn: &Cairn, replaces: bool) -> anyhow::
             let deletions = lines(text).try_filter_map(|(_, (persistence_id, parsed))| {
                 ready(Ok(match parsed {
                     ParsedLine::EmptiedTo(to) if !left_alone.contains(&key_of(&persistence_id)) => {
-                        Some(Input::Deletion(InputDeletion { persistence_id, deleted_to: to, removed_to: SequenceNumber(0) }))
+                        Some(Input::Deletion(InputDeletion::new(persistence_id, to, SequenceNumber(0))))
                     }
                     _ => None,
                 }))

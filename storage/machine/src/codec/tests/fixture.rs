@@ -140,6 +140,7 @@ fn head() -> Head {
             .into_iter()
             .collect(),
         snapshots: 1,
+        ..Head::default()
     }
 }
 
@@ -249,13 +250,33 @@ fn version_2_encoding_is_unchanged() {
     };
     let import = Batch { moment: Timestamp(7), commands: vec![Command::Write(write.clone())] };
     check("format-v2/import", &import, &import.encode(), Batch::decode);
-    let marks = Some(Box::new(DeleteMarks { deleted_to: SequenceNumber(2), removed_to: SequenceNumber(1) }));
-    let import = Batch { commands: vec![Command::Write(Write { marks, ..write })], ..import };
-    check("format-v2/import-with-marks", &import, &import.encode(), Batch::decode);
+    for (file, skipped) in [("format-v2/import-with-marks", 0), ("format-v2/import-with-skip", 2)] {
+        let marks =
+            DeleteMarks { deleted_to: SequenceNumber(2), removed_to: SequenceNumber(1), skipped: SequenceNumber(skipped) };
+        let import = Batch { commands: vec![Command::Write(Write { marks: Some(Box::new(marks)), ..write.clone() })], ..import };
+        check(file, &import, &import.encode(), Batch::decode);
+    }
     let (key, value) = (PersistenceId::new("group").expect("not blank"), Bytes::from_static(b"new"));
     let put = PutRecord::new(key.clone(), Some(&Bytes::from_static(b"old")), Some(value.clone()));
     let record = Batch { commands: vec![Command::PutRecord(put)], ..import };
     check("format-v2/put-record", &record, &record.encode(), Batch::decode);
     let state = ShardState { version: 2, records: [(key, value)].into(), ..shard_state() };
     check("format-v2/shard-state", &state, &encoded(&state, ShardState::encode), ShardState::decode);
+}
+
+#[test]
+fn encoding_of_repairs_is_unchanged() {
+    let (content, number) = (Some(EventContent::of(&events()[0])), SequenceNumber(300));
+    let repair = Repair { content, is_skipped: true, ..Repair::current(&stored_write(), &[], number) };
+    check("format-v2/repair", &repair, &encoded(&repair, Repair::encode), Repair::decode);
+    let entry = AuditEntry { time: Timestamp(7), bytes: Bytes::from_static(b"entry") };
+    check("format-v2/audit-entry", &entry, &encoded(&entry, AuditEntry::encode), AuditEntry::decode);
+    let revise = |revision| Revise { persistence_id: name("a"), revisions_read: 2, revision, audit: entry.clone() };
+    let revisions = [Revision::Repair(repair), Revision::Undelete { from: SequenceNumber(1), to: number }];
+    let mut commands = Vec::from(revisions.map(|revision| Command::Revise(Box::new(revise(revision)))));
+    commands.push(Command::Audit(Audit { key: name("a"), entry }));
+    let batch = Batch { moment: Timestamp(7), commands };
+    check("format-v2/revise-and-audit", &batch, &batch.encode(), Batch::decode);
+    let head = Head { revisions: 3, repaired_to: number, ..head() };
+    check("format-v2/revised-head", &head, &encoded(&head, Head::encode), Head::decode);
 }

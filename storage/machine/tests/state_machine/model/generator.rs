@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use cairn_machine::{
-    AbortUpload, AtomicWrite, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, Payload,
-    PersistenceId, SaveId, SaveNumber, SaveSnapshot, SequenceNumber, SnapshotChunk, SnapshotData, Write, WriterEpoch, WriterId,
+    AbortUpload, AtomicWrite, Audit, AuditEntry, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots,
+    DeleteTo, EventContent, Payload, PersistenceId, Repair, Revise, Revision, SaveId, SaveNumber, SaveSnapshot, SequenceNumber,
+    SnapshotChunk, SnapshotData, Timestamp, Write, WriterEpoch, WriterId,
 };
 use proptest::prelude::*;
 
@@ -28,7 +29,7 @@ pub struct Step {
 
 pub fn step() -> impl Strategy<Value = Step> {
     let small = || 0u8..16;
-    (0u8..100, 0u8..4, small(), small(), small(), small(), any::<u8>(), any::<bool>()).prop_map(
+    (0u8..114, 0u8..4, small(), small(), small(), small(), any::<u8>(), any::<bool>()).prop_map(
         |(kind, journal, who, one, two, three, moment, ends_batch)| Step {
             kind,
             journal,
@@ -40,6 +41,11 @@ pub fn step() -> impl Strategy<Value = Step> {
             ends_batch,
         },
     )
+}
+
+/// Its time tells it from all others.
+fn audit_entry(model: &Model) -> AuditEntry {
+    AuditEntry { time: Timestamp(model.applied_count().cast_signed()), bytes: Bytes::new() }
 }
 
 impl Step {
@@ -57,6 +63,9 @@ impl Step {
             74..77 => self.many_saves(model),
             77..79 => vec![self.abort()],
             79..81 => vec![self.chunk(model), self.abort()],
+            81..89 => self.repair(model),
+            89..92 => vec![self.undelete(model)],
+            92 => vec![Command::Audit(Audit { key: self.journal(), entry: audit_entry(model) })],
             _ => self.retry(history),
         }
     }
@@ -108,7 +117,8 @@ impl Step {
         let marks = (self.kind < 6).then(|| {
             let deleted_to = SequenceNumber((next + 2).saturating_sub(u64::from(self.moment % 8)));
             let removed_to = SequenceNumber(deleted_to.0.saturating_sub([0, 1, 2, u64::MAX][usize::from(self.kind % 4)]));
-            Box::new(DeleteMarks { deleted_to, removed_to })
+            let skipped = SequenceNumber([0, 0, next - 1, next][usize::from(self.moment / 64)]);
+            Box::new(DeleteMarks { deleted_to, removed_to, skipped })
         });
         Command::Write(Write { persistence_id: self.journal(), writer, epoch, after, atomic_writes: atomic_writes.into(), marks })
     }
@@ -147,6 +157,30 @@ impl Step {
         };
         let permanent = self.two.is_multiple_of(2);
         Command::DeleteTo(DeleteTo { persistence_id: self.journal(), to, permanent, writer, epoch })
+    }
+
+    /// A repair of a recent event, which may be permanently deleted, and often a retry of its write.
+    fn repair(&self, model: &Model) -> Vec<Command> {
+        let Some((write, number)) = model.recent_event(&self.journal(), self.one) else { return Vec::new() };
+        let content = self.two.is_multiple_of(2).then(|| EventContent::of(&event(1, ["new", "x"][usize::from(self.two / 8)])));
+        let repair = Repair { content, is_skipped: self.three < 6, ..Repair::current(&write, &[], number) };
+        let (persistence_id, atomic_writes) = (self.journal(), [write.atomic_write()].into());
+        let retry = Write { persistence_id, writer: write.writer, epoch: None, after: None, atomic_writes, marks: None };
+        [self.revise(model, Revision::Repair(repair))]
+            .into_iter()
+            .chain((self.moment < 200).then_some(Command::Write(retry)))
+            .collect()
+    }
+
+    fn undelete(&self, model: &Model) -> Command {
+        let (_, deleted_to) = model.revisions_and_deleted_to(&self.journal());
+        let to = SequenceNumber((deleted_to + u64::from(self.two == 0)).max(1));
+        self.revise(model, Revision::Undelete { from: SequenceNumber(to.0.saturating_sub(u64::from(self.one % 3)).max(1)), to })
+    }
+
+    fn revise(&self, model: &Model, revision: Revision) -> Command {
+        let revisions_read = model.revisions_and_deleted_to(&self.journal()).0 + u32::from(self.who == 0);
+        Command::Revise(Box::new(Revise { persistence_id: self.journal(), revisions_read, revision, audit: audit_entry(model) }))
     }
 
     fn chunk(&self, _model: &Model) -> Command {

@@ -1,12 +1,13 @@
 //! The reference model: full histories in plain lists, from which every reply is recomputed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use cairn_machine::{
     AbortUpload, AtomicWrite, Claim, ClaimReply, Command, Criteria, DeleteReply, DeleteSnapshotsReply, DeleteTo, Event, Invalid,
-    PersistenceId, Position, Refusal, Reply, SaveId, SaveNumber, SaveReply, SaveSnapshot, SequenceNumber, SnapshotChunk,
-    SnapshotData, Timestamp, Write, WriteOutcome, WriterEpoch, WriterId, Written,
+    JournalId, PersistenceId, Position, RecordReply, Refusal, Reply, Revise, Revision, SaveId, SaveNumber, SaveReply,
+    SaveSnapshot, SequenceNumber, SnapshotChunk, SnapshotData, StoredWrite, Timestamp, Write, WriteOutcome, WriterEpoch,
+    WriterId, Written,
 };
 
 use crate::build::{save_id, writer};
@@ -24,6 +25,8 @@ pub struct Model {
     dropped_idle: bool,
     positions_taken: u64,
     applied: u64,
+    /// The times of the audit entries.
+    pub audited: BTreeSet<i64>,
 }
 
 #[derive(Clone)]
@@ -33,6 +36,9 @@ struct Journal {
     tenures: Vec<Tenure>,
     /// Every applied deletion: its bound, and whether it was permanent.
     deletions: Vec<(u64, bool)>,
+    /// Every applied repair: its event's number, the new payload, and whether it skips.
+    repairs: Vec<(u64, Option<Bytes>, bool)>,
+    undeletes: u32,
     /// Every applied save: the request, and the timestamp that it got.
     saves: Vec<(SaveSnapshot, i64)>,
     snapshots: BTreeMap<u64, Snapshot>,
@@ -73,7 +79,8 @@ struct Snapshot {
 impl Default for Journal {
     fn default() -> Self {
         let initial = Tenure { writer: writer(""), epoch: 0, has_writer: false };
-        Self { stored: Vec::new(), tenures: vec![initial], deletions: Vec::new(), saves: Vec::new(), snapshots: BTreeMap::new() }
+        let (stored, deletions, repairs, saves, snapshots) = Default::default();
+        Self { stored, tenures: vec![initial], deletions, repairs, undeletes: 0, saves, snapshots }
     }
 }
 
@@ -105,6 +112,10 @@ impl Journal {
 
     fn removed_to(&self) -> u64 {
         self.deletions.iter().filter(|(_, permanent)| *permanent).map(|(to, _)| *to).max().unwrap_or(0)
+    }
+
+    fn revisions(&self) -> u32 {
+        self.repairs.len() as u32 + self.undeletes
     }
 
     fn tenure(&self) -> &Tenure {
@@ -174,6 +185,15 @@ impl Model {
             Command::SnapshotChunk(chunk) => Reply::SnapshotChunk(self.chunk(chunk, now)),
             Command::AbortUpload(abort) => return self.abort(abort),
             Command::PutRecord(_) => unreachable!("records belong to no journal, and have tests of their own"),
+            Command::Revise(revise) => {
+                let kind = self.revise(revise);
+                let reply = if kind.is_some() { RecordReply::Stored } else { RecordReply::Changed };
+                return (Reply::Record(reply), vec![kind.unwrap_or("revision refused")]);
+            }
+            Command::Audit(audit) => {
+                self.audited.insert(audit.entry.time.0);
+                return (Reply::Record(RecordReply::Stored), Vec::new());
+            }
             Command::SaveSnapshot(save) => Reply::SaveSnapshot(self.save(save, now)),
             Command::DeleteSnapshot(delete) => {
                 let matches = |number: u64, snapshot: &Snapshot| {
@@ -215,7 +235,11 @@ impl Model {
         let mut refused_one = false;
         for atomic_write in &write.atomic_writes {
             let (outcome, kind) = match self.known(&journal, write, atomic_write) {
-                Some(Ok(outcome)) => (outcome, "same"),
+                Some(Ok(outcome)) => {
+                    let numbers = atomic_write.first().0..=atomic_write.last().0;
+                    let is_repaired = journal.repairs.iter().any(|(number, ..)| numbers.contains(number));
+                    (outcome, if is_repaired { "same after a repair" } else { "same" })
+                }
                 Some(Err(refusal)) => (WriteOutcome::Refused(refusal), "forgotten"),
                 None => match self.refusal(&journal, write, atomic_write, stored_one, refused_one) {
                     Some(refusal) => {
@@ -236,6 +260,7 @@ impl Model {
         if stored_one {
             if let Some(marks) = &write.marks {
                 journal.deletions.extend([(marks.deleted_to.0.min(highest.0), false), (marks.removed_to.0.min(highest.0), true)]);
+                journal.repairs.extend((marks.skipped == highest).then_some((highest.0, None, true)));
                 kinds.push("stored with marks");
             }
             self.journals.insert(name.to_owned(), journal);
@@ -337,6 +362,29 @@ impl Model {
             self.drop_idle(None, now);
         }
         Ok(reply)
+    }
+
+    /// Returns the kind of change, or `None` if it is rejected.
+    fn revise(&mut self, revise: &Revise) -> Option<&'static str> {
+        let journal = self
+            .journals
+            .get_mut(revise.persistence_id.as_str())
+            .filter(|journal| journal.revisions() == revise.revisions_read)?;
+        let kind = match &revise.revision {
+            Revision::Repair(repair) => {
+                let number = Some(repair.sequence_number.0).filter(|number| *number > journal.removed_to())?;
+                journal.repairs.push((number, repair.content.clone().map(|content| content.payload.bytes), repair.is_skipped));
+                "repaired"
+            }
+            Revision::Undelete { from, to } if from.0 > journal.removed_to() && to.0 == journal.deleted_to() => {
+                journal.deletions.iter_mut().for_each(|(bound, _)| *bound = (from.0 - 1).min(*bound));
+                journal.undeletes += 1;
+                "undeleted"
+            }
+            Revision::Undelete { .. } => return None,
+        };
+        self.audited.insert(revise.audit.time.0);
+        Some(kind)
     }
 
     fn chunk(&mut self, chunk: &SnapshotChunk, now: i64) -> Result<u32, Refusal> {
@@ -490,6 +538,28 @@ impl Model {
         u64::try_from(journal.saves[snapshot.number as usize - 1].0.save_id.0.as_u128()).ok()
     }
 
+    pub fn revisions_and_deleted_to(&self, name: &PersistenceId) -> (u32, u64) {
+        self.journals.get(name.as_str()).map_or((0, 0), |journal| (journal.revisions(), journal.deleted_to()))
+    }
+
+    /// One of the last writes as it was sent, and the number of one of its events.
+    pub fn recent_event(&self, name: &PersistenceId, pick: u8) -> Option<(StoredWrite, SequenceNumber)> {
+        let stored = self.journals.get(name.as_str())?.stored.iter().rev().take(1 + usize::from(pick % 4)).next_back()?;
+        let sent = crate::build::atomic(&stored.events);
+        let write = StoredWrite {
+            journal: JournalId(0),
+            previous: SequenceNumber(stored.previous),
+            first: sent.first(),
+            last: sent.last(),
+            count: sent.count(),
+            position: Position(stored.position),
+            timestamp: Timestamp(stored.time),
+            writer: stored.writer.clone(),
+            body: sent.body().clone(),
+        };
+        Some((write, stored.events[usize::from(pick / 4) % stored.events.len()].sequence_number))
+    }
+
     pub fn applied_count(&self) -> u64 {
         self.applied
     }
@@ -528,7 +598,10 @@ impl Model {
             for (ordinal, event) in stored.events.iter().enumerate() {
                 let position = stored.position + ordinal as u64;
                 let number = event.sequence_number.0;
-                events.push((number, position, event.payload.bytes.clone(), stored.writer.to_string(), stored.time));
+                let repair = self.journals[name].repairs.iter().rfind(|(repaired, ..)| *repaired == number);
+                let (_, replaced, is_skipped) = repair.cloned().unwrap_or_default();
+                let payload = replaced.unwrap_or_else(|| event.payload.bytes.clone());
+                events.extend((!is_skipped).then(|| (number, position, payload, stored.writer.to_string(), stored.time)));
             }
         }
         events.retain(|(number, ..)| *number > above);
@@ -552,7 +625,7 @@ impl Model {
 
 fn kind(reply: &Reply) -> &'static str {
     let refusal = match reply {
-        Reply::Write(_) | Reply::AbortUpload | Reply::PutRecord(_) => unreachable!("writes and aborts label their own replies"),
+        Reply::Write(_) | Reply::AbortUpload | Reply::Record(_) => unreachable!("writes and aborts label their own replies"),
         Reply::Claim(Ok(_)) => return "granted",
         Reply::DeleteTo(Ok(_)) => return "deleted",
         Reply::SnapshotChunk(Ok(_)) => return "chunk",

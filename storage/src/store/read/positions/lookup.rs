@@ -1,9 +1,9 @@
-//! Resolves an index entry to its write, its persistence id and its journal's deletion watermarks.
+//! Resolves an index entry to its write, its repairs, its persistence id and its journal's deletion watermarks.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
-use cairn_machine::{JournalId, PersistenceId, SequenceNumber, Slice, StoredWrite};
+use cairn_machine::{Head, JournalId, PersistenceId, Repair, SequenceNumber, Slice, StoredWrite};
 
 use super::index::Index;
 use crate::engine::Keyspace;
@@ -13,6 +13,7 @@ use crate::keys::{chunk, name};
 use crate::seeded::Seeded;
 use crate::store::apply::{read_chunk, read_head};
 use crate::store::cache::Caches;
+use crate::store::read::repairs::{self, Repairs};
 use crate::store::read::{Watermarks, after};
 use crate::store::state::State;
 use crate::store::{Inner, StoreError};
@@ -25,6 +26,7 @@ pub(super) struct Found {
     pub persistence_id: PersistenceId,
     pub watermarks: Watermarks,
     pub write: StoredWrite,
+    pub repairs: Vec<Repair>,
 }
 
 /// Keeps the entries whose journals are in the inclusive slice range. `None` keeps all.
@@ -81,7 +83,8 @@ pub(super) fn find_in_memory(state: &State, wanted: &WriteRef) -> Result<Found, 
     let write = write_in_memory(state, wanted);
     let (write, (persistence_id, head)) =
         write.zip(state.journal(wanted.journal)).ok_or_else(|| missing(wanted.journal, wanted.first))?;
-    Ok(Found { persistence_id: persistence_id.clone(), watermarks: head.into(), write: write.clone() })
+    let repairs = repairs::in_memory(state, head, write);
+    Ok(Found { persistence_id: persistence_id.clone(), watermarks: head.into(), write: write.clone(), repairs })
 }
 
 /// The total size of the writes that contain these entries.
@@ -107,6 +110,7 @@ pub(super) struct Finder<'a> {
 struct Journal {
     persistence_id: PersistenceId,
     watermarks: Watermarks,
+    repairs: Option<Box<Repairs>>,
     /// Writes that start below this number are known to be fully deleted.
     deleted_below: SequenceNumber,
 }
@@ -143,8 +147,9 @@ impl<'a> Finder<'a> {
         if is_hidden || wanted.first < journal.deleted_below {
             return Ok(None);
         }
-        let write = self.sources.write(journal, wanted)?;
-        Ok(write.map(|write| Found { persistence_id: journal.persistence_id.clone(), watermarks: journal.watermarks, write }))
+        let Some(write) = self.sources.write(journal, wanted)? else { return Ok(None) };
+        let repairs = Repairs::of(&mut journal.repairs, &write)?;
+        Ok(Some(Found { persistence_id: journal.persistence_id.clone(), watermarks: journal.watermarks, write, repairs }))
     }
 }
 
@@ -160,7 +165,9 @@ struct Sources<'a> {
 impl Sources<'_> {
     fn journal(&self, journal: JournalId) -> Result<Journal, StoreError> {
         let persistence_id = self.name(journal)?;
-        Ok(Journal { watermarks: self.watermarks(journal, &persistence_id)?, persistence_id, deleted_below: SequenceNumber(0) })
+        let (watermarks, repaired_to) = self.watermarks(journal, &persistence_id)?;
+        let repairs = if repaired_to.0 > 0 { Repairs::new(&self.inner.state(), journal, repaired_to) } else { None };
+        Ok(Journal { persistence_id, watermarks, repairs, deleted_below: SequenceNumber(0) })
     }
 
     fn name(&self, journal: JournalId) -> Result<PersistenceId, StoreError> {
@@ -177,12 +184,15 @@ impl Sources<'_> {
         Ok(persistence_id)
     }
 
+    /// The deletion watermarks, and `repaired_to`.
+    ///
     /// A changed head stays in memory until it is flushed. So one that is not there is the same as before, unless a flush has ended.
-    fn watermarks(&self, journal: JournalId, persistence_id: &PersistenceId) -> Result<Watermarks, StoreError> {
+    fn watermarks(&self, journal: JournalId, persistence_id: &PersistenceId) -> Result<(Watermarks, SequenceNumber), StoreError> {
+        let of = |head: &Head| (Watermarks::from(head), head.repaired_to);
         let flushed = {
             let state = self.inner.state();
             if let Some(head) = state.head(persistence_id) {
-                return Ok(head.into());
+                return Ok(of(head));
             }
             state.flushed.map_or(0, |entry| entry.index)
         };
@@ -190,7 +200,7 @@ impl Sources<'_> {
             return Ok(*watermarks);
         }
         let missing = || StoreError::corrupt(format!("the head of journal {persistence_id:?} is missing"));
-        let watermarks = Watermarks::from(&read_head(self.keyspace, persistence_id)?.ok_or_else(missing)?);
+        let watermarks = of(&read_head(self.keyspace, persistence_id)?.ok_or_else(missing)?);
         self.caches.watermarks.lock().put(journal, (flushed, watermarks));
         Ok(watermarks)
     }
@@ -210,7 +220,7 @@ impl Sources<'_> {
         // Only a deletion explains a gap up to the next write. The cached head may predate that deletion.
         let deleted_to = deleted_to.max(wanted.first);
         if deleted_to > journal.watermarks.removed_to {
-            journal.watermarks = self.watermarks(wanted.journal, &journal.persistence_id)?;
+            journal.watermarks = self.watermarks(wanted.journal, &journal.persistence_id)?.0;
         }
         if deleted_to > journal.watermarks.removed_to {
             return Err(missing(wanted.journal, deleted_to));

@@ -1,5 +1,6 @@
 package cairn.pekko.projection;
 
+import static cairn.pekko.support.JournalDriver.tagged;
 import static cairn.testing.Eventually.await;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
@@ -7,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import cairn.pekko.query.CairnOffset;
 import cairn.pekko.query.javadsl.CairnReadJournal;
 import cairn.pekko.support.Fixture;
+import cairn.pekko.support.JournalDriver;
 import cairn.pekko.support.Log;
 import cairn.testing.Eventually;
 import java.sql.Connection;
@@ -51,6 +53,8 @@ class ProjectionTest {
   static final Fixture fixture =
       new Fixture(
           """
+          pekko.actor.serializers.one-way = "cairn.pekko.support.OneWaySerializer"
+          pekko.actor.serialization-bindings { "java.lang.Double" = one-way }
           pekko.projection.jdbc.dialect = h2-dialect
           pekko.projection.jdbc.blocking-jdbc-dispatcher.thread-pool-executor.fixed-pool-size = 4
           """);
@@ -182,6 +186,42 @@ class ProjectionTest {
       assertEquals(Map.of("moved|1", List.of(3L)), seen("moved"));
       projection.tell(ProjectionBehavior.stopMessage());
     }
+  }
+
+  @Test
+  void replacingABadEventGetsItsActorAndProjectionRunning() {
+    // Pekko's serializer of strings has the id 20.
+    checkRepair(
+        "replaced",
+        "replace replaced|1 2 --text b --serializer-id 20 --manifest=",
+        "abcd",
+        List.of(1L, 2L, 3L, 4L));
+  }
+
+  @Test
+  void skippingABadEventGetsItsActorAndProjectionRunning() {
+    checkRepair("skipped", "skip skipped|1 2", "acd", List.of(1L, 3L, 4L));
+  }
+
+  private void checkRepair(String type, String command, String state, List<Long> numbers) {
+    String id = type + "|1";
+    new JournalDriver(fixture.system(), id)
+        .store(tagged("a", type), tagged(1.5, type), tagged("c", type));
+    fixture.kit().createTestProbe().expectTerminated(fixture.kit().spawn(new Log(id)));
+    var projection =
+        spawn(
+            type,
+            EventSourcedProvider.<String>eventsByTag(
+                fixture.system(), CairnReadJournal.IDENTIFIER, type),
+            envelope -> new Row(envelope.persistenceId(), envelope.sequenceNr()));
+    Eventually.holds("the projection reaches the bad event", () -> !seen(type).isEmpty());
+    assertEquals(Map.of(id, List.of(1L)), seen(type));
+
+    fixture.cluster().run(("journal " + command).split(" "));
+    assertEquals(state, await(Log.append(fixture.system(), fixture.kit().spawn(new Log(id)), "d")));
+    Eventually.holds("the projection continues", () -> seen(type).get(id).contains(4L));
+    stop(List.of(projection));
+    assertEquals(Map.of(id, numbers), seen(type));
   }
 
   private static Session session() {

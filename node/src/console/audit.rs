@@ -1,0 +1,34 @@
+//! The page of the audit trail, from this node's replicas.
+
+use askama::Template;
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use cairn_api::v1::{self, Failure, Reason};
+
+use super::{Frame, Visit, format, render};
+use crate::core::audit;
+
+const PAGE_ENTRIES: u32 = 100;
+
+#[derive(Template)]
+#[template(path = "audit.html")]
+struct AuditPage<'a> {
+    frame: &'a Frame,
+    entries: &'a [v1::AuditEntry],
+    is_first: bool,
+    /// Empty on the last page.
+    older: String,
+}
+
+pub(super) async fn page(visit: &Visit) -> Result<String, Failure> {
+    let grants = visit.browser.caller.grants()?;
+    if !grants.may_administer() {
+        return Err(Failure::new(Reason::Denied, "the audit trail needs the role `admin`"));
+    }
+    let before = BASE64_URL_SAFE_NO_PAD.decode(visit.parameters.text("before"));
+    let before = before.map_err(|_| Failure::new(Reason::Invalid, "the link to this page was cut off"))?;
+    let (is_first, request) = (before.is_empty(), v1::ListAuditRequest { page_token: before.into(), limit: PAGE_ENTRIES });
+    let page = audit::list(&visit.browser.core, request, &grants).await?;
+    let older = BASE64_URL_SAFE_NO_PAD.encode(page.next_page_token);
+    Ok(render(&AuditPage { frame: &visit.frame, entries: &page.entries, is_first, older }))
+}

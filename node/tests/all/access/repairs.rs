@@ -1,0 +1,44 @@
+//! Repairs and the audit trail with access control.
+
+use cairn_api::v1::{self, Reason};
+
+use super::{ROOT, Secured, policy};
+use crate::repairs::{payload, request};
+
+const PRINCIPALS: &[(&str, &str)] = &[
+    ("admin", "roles = ['admin']\nwrite = ['other']"),
+    ("reading", "roles = ['admin']\nread = ['a']"),
+    ("writing", "roles = ['admin']\nwrite = ['a']"),
+    ("writer", "write = ['a']"),
+];
+
+#[tokio::test]
+async fn admin_also_needs_a_grant_on_the_id_and_is_named_in_the_trail() {
+    let secured = Secured::start(1, 1, &policy(PRINCIPALS)).await;
+    let id = "a<script>";
+    secured.seed(id, 1).await;
+    let inspect = v1::InspectRequest { persistence_id: id.to_owned(), sequence_number: 1, original: true };
+    let undelete = v1::UndeleteRequest { persistence_id: id.to_owned(), ..Default::default() };
+    for (token, reads, writes) in
+        [("admin", false, false), ("reading", true, false), ("writer", false, false), ("writing", true, true)]
+    {
+        let outcomes = [
+            secured.unary::<()>(token, "Maintenance/Inspect", &inspect).await,
+            secured.unary(token, "Maintenance/Repair", &request(id, 1, payload("secret"))).await,
+            secured.unary(token, "Maintenance/Undelete", &undelete).await,
+        ];
+        let expected = [reads, writes, writes].map(|is_allowed| (!is_allowed).then_some(Reason::Denied));
+        assert_eq!(outcomes.map(|outcome| outcome.err().map(|failure| failure.reason())), expected, "{token}");
+    }
+    for (token, shown) in [(ROOT, id), ("admin", "(hidden)")] {
+        let page: v1::ListAuditResponse = secured.unary(token, "Maintenance/ListAudit", &()).await.unwrap();
+        let entries = Vec::from_iter(page.entries.iter().map(|entry| (entry.principal.as_str(), entry.persistence_id.as_str())));
+        assert_eq!(entries, [("writing", shown)]);
+    }
+    let page = async |token: &str| secured.page("/audit", &format!("Authorization: Bearer {token}")).await;
+    page("writer").await.assert(403, "admin");
+    page("admin").await.assert(200, "Hidden");
+    let shown = page(ROOT).await;
+    shown.assert(200, "journal replace");
+    assert!(shown.body.contains("a%3Cscript%3E") && !shown.body.contains(id) && !shown.body.contains("secret"), "{}", shown.body);
+}

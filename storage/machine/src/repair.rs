@@ -1,0 +1,174 @@
+//! Repairs of single events, undeletes, and the audit trail that records them.
+//!
+//! A repair is an overlay: the stored write keeps its numbers, positions and tags, and readers apply the repair to its event. A purge
+//! may blank a replaced event at any time, so no decision depends on the body of a repaired write.
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::change::StoredWrite;
+use crate::decide::digest_of;
+use crate::event::{Event, Invalid, Payload, check_event, check_size};
+use crate::ids::{PersistenceId, SequenceNumber, Timestamp};
+use crate::limits::{ATOMIC_WRITE_BYTES_MAX, AUDIT_ENTRY_BYTES_MAX};
+
+/// The parts of an event that a repair can replace.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EventContent {
+    /// See [`Event::payload`].
+    pub payload: Payload,
+    /// See [`Event::adapter_manifest`].
+    pub adapter_manifest: String,
+    /// See [`Event::metadata`].
+    pub metadata: Option<Payload>,
+}
+
+impl EventContent {
+    /// The content of an event.
+    #[must_use]
+    pub fn of(event: &Event) -> Self {
+        let Event { payload, adapter_manifest, metadata, .. } = event.clone();
+        Self { payload, adapter_manifest, metadata }
+    }
+
+    /// Gives it to an event.
+    pub fn put_into(self, event: &mut Event) {
+        (event.payload, event.adapter_manifest, event.metadata) = (self.payload, self.adapter_manifest, self.metadata);
+    }
+
+    fn check(&self) -> Result<(), Invalid> {
+        let mut event = Event::default();
+        self.clone().put_into(&mut event);
+        check_event(&event)?;
+        check_size("bytes of a payload", self.payload.bytes.len(), ATOMIC_WRITE_BYTES_MAX)
+    }
+}
+
+/// How readers see one event.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Repair {
+    /// The event's number.
+    pub sequence_number: SequenceNumber,
+    /// The digest of its atomic write as it was sent, by which a retry is recognized. All repairs of a write have the same.
+    pub write_digest: u128,
+    /// Once it is set, every later repair of the event must set it too, because the original may be erased.
+    pub content: Option<EventContent>,
+    /// Whether the event is hidden from readers.
+    pub is_skipped: bool,
+}
+
+impl Repair {
+    /// The current state of the event `number` of `write`, whose repairs are `repairs`.
+    #[must_use]
+    pub fn current(write: &StoredWrite, repairs: &[Self], number: SequenceNumber) -> Self {
+        Self::find(repairs, number).cloned().unwrap_or_else(|| Self {
+            sequence_number: number,
+            write_digest: repairs.first().map_or_else(|| digest_of(&write.writer, &write.body), |other| other.write_digest),
+            content: None,
+            is_skipped: false,
+        })
+    }
+
+    /// The repair of one event. `repairs` are in ascending order.
+    #[must_use]
+    pub fn find(repairs: &[Self], number: SequenceNumber) -> Option<&Self> {
+        repairs.binary_search_by_key(&number, |repair| repair.sequence_number).ok().map(|index| &repairs[index])
+    }
+
+    /// Applies an event's repair, if it has one, and returns whether readers see the event.
+    #[inline]
+    pub fn overlay(repairs: &[Self], event: &mut Event) -> bool {
+        Self::find(repairs, event.sequence_number).is_none_or(|repair| repair.apply(event))
+    }
+
+    /// Applies it to its event, and returns whether readers see the event.
+    pub fn apply(&self, event: &mut Event) -> bool {
+        if let Some(content) = &self.content {
+            content.clone().put_into(event);
+        }
+        !self.is_skipped
+    }
+}
+
+/// Changes what readers see of a journal's past, if it has had no other revision since the sender read it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Revise {
+    /// The journal.
+    pub persistence_id: PersistenceId,
+    /// The [`Head::revisions`](crate::Head::revisions) that the sender read.
+    pub revisions_read: u32,
+    /// The change.
+    pub revision: Revision,
+    /// Stored together with the change.
+    pub audit: AuditEntry,
+}
+
+/// One change to a journal's past.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Revision {
+    /// Replaces the repair of one event. The sender has read the event, which the state machine does not.
+    Repair(Repair),
+    /// Undoes the logical deletion of a range of numbers, which must end with the last deleted one.
+    Undelete {
+        /// The first number, inclusive.
+        from: SequenceNumber,
+        /// The last number, inclusive.
+        to: SequenceNumber,
+    },
+}
+
+impl Revise {
+    pub(crate) fn check(&self) -> Result<(), Invalid> {
+        self.audit.check()?;
+        let (from, to) = match &self.revision {
+            Revision::Repair(repair) => {
+                repair.content.as_ref().map_or(Ok(()), EventContent::check)?;
+                (repair.sequence_number, repair.sequence_number)
+            }
+            Revision::Undelete { from, to } => (*from, *to),
+        };
+        if from.0 == 0 || from > to || to > SequenceNumber::MAX {
+            return Err(Invalid::SequenceNumber { found: from.to_wire(), reason: "is out of range" });
+        }
+        Ok(())
+    }
+}
+
+/// Adds an entry to the audit trail.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Audit {
+    /// Selects the shard.
+    pub key: PersistenceId,
+    /// The entry. Adding it again changes nothing.
+    pub entry: AuditEntry,
+}
+
+/// An entry of the audit trail. It belongs to no journal, takes no position and is never deleted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AuditEntry {
+    /// When it was made.
+    pub time: Timestamp,
+    /// What happened, as the node encodes it.
+    pub bytes: Bytes,
+}
+
+/// Identifies an audit entry, and orders the trail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AuditKey {
+    /// The entry's time.
+    pub time: Timestamp,
+    /// A digest of its bytes.
+    pub digest: u64,
+}
+
+impl AuditEntry {
+    /// Its key. Persisted, so it must never change.
+    #[must_use]
+    pub fn key(&self) -> AuditKey {
+        AuditKey { time: self.time, digest: xxh3_64(&self.bytes) }
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Invalid> {
+        check_size("bytes of an audit entry", self.bytes.len(), AUDIT_ENTRY_BYTES_MAX)
+    }
+}
