@@ -77,15 +77,16 @@ async fn concurrent_purges_all_complete_and_old_ones_are_forgotten() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn purge_adds_no_entry_and_fails_without_a_quorum() {
+async fn purge_adds_only_its_audit_entry_and_fails_without_a_quorum() {
     let cluster = start(3).await;
     append(&cluster).await;
-    let before = status(&cluster, cluster.leader(0).await);
+    let leader = cluster.leader(0).await;
+    let audited = status(&cluster, leader).last.map(|last| last + 1);
     for node_id in 1..=3 {
         let done = purge(&cluster, 1, node_id).await;
         assert_eq!((done.state(), done.steps_done, done.nodes.len()), (State::Done, done.steps, 3), "{done:?}");
         let after = status(&cluster, node_id);
-        assert_eq!((after.last, after.purged, after.state_hash), (before.last, before.last, before.state_hash));
+        assert_eq!((after.last, after.purged, after.state_hash), (audited, audited, status(&cluster, leader).state_hash));
     }
     join_all([2, 3].map(|id| cluster.node(id).shutdown())).await;
     let failed = purge(&cluster, 2, 1).await;

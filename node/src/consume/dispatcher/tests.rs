@@ -158,7 +158,7 @@ impl World {
         Ok(())
     }
 
-    /// Runs for some seconds, with members that answer immediately.
+    /// Runs for some seconds, with members that respond immediately.
     fn run(&mut self, seconds: u64, succeeds: impl Fn(&Batch) -> bool) {
         for _ in 0..seconds * 20 {
             self.read(100);
