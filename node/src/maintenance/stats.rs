@@ -104,7 +104,7 @@ async fn tally(
     while let Some(from) = next {
         // Not the budget of the replays, because recoveries must not wait behind a scan.
         core.limits.read_budgets.follows.wait().await;
-        let page = shard.store().read_events_into(&journal.persistence_id, stored_events(&journal, from), sink).await;
+        let page = shard.store().read_listed_into(&journal, stored_events(&journal, from), sink).await;
         let page = page.map_err(|error| visible.failure(&error))?;
         core.limits.read_budgets.follows.count(&(), page.events.all.events as usize);
         progress.add(0, page.events.all.events);

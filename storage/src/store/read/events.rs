@@ -7,7 +7,9 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use cairn_machine::{Head, PersistenceId, Position, Repair, ReplaySink, SequenceNumber, StoredEvent, StoredWrite};
+use cairn_machine::{
+    Head, JournalSummary, PersistenceId, Position, Repair, ReplaySink, SequenceNumber, StoredEvent, StoredWrite,
+};
 
 use super::queue::Size;
 use super::repairs::Repairs;
@@ -126,11 +128,38 @@ impl ShardStore {
         replay: Replay,
         expecting: fn(usize) -> Events,
     ) -> Result<ReplayPage<Events>, StoreError> {
+        self.read_page(persistence_id, None, replay, expecting).await
+    }
+
+    /// Like [`ShardStore::read_events_into`], but uses the listed head instead of reading it from the engine. For counting only: an
+    /// event that was deleted or replaced since the listing may be returned, and may be blank.
+    ///
+    /// # Errors
+    /// As for [`ShardStore::read_events`].
+    pub async fn read_listed_into<Events: ReplaySink + Send + 'static>(
+        &self,
+        journal: &JournalSummary,
+        replay: Replay,
+        expecting: fn(usize) -> Events,
+    ) -> Result<ReplayPage<Events>, StoreError> {
+        self.read_page(&journal.persistence_id, Some(&journal.head), replay, expecting).await
+    }
+
+    async fn read_page<Events: ReplaySink + Send + 'static>(
+        &self,
+        persistence_id: &PersistenceId,
+        mut listed: Option<&Head>,
+        replay: Replay,
+        expecting: fn(usize) -> Events,
+    ) -> Result<ReplayPage<Events>, StoreError> {
         let inner = &*self.inner;
         loop {
             let mut removed_to = SequenceNumber(0);
             let _reader = inner.readers.enter();
-            let memory = inner.replay_memory(persistence_id, replay);
+            let mut memory = inner.replay_memory(persistence_id, replay);
+            if let Some(head) = listed.take().filter(|_| memory.head.is_none()) {
+                (memory.head, memory.repairs) = (Some(head.clone()), Repairs::flushed(&memory.keyspace, head));
+            }
             let what = match inner.read_events(memory, persistence_id, replay, expecting, &mut removed_to).await {
                 Err(StoreError::Corrupt { what }) => what,
                 outcome => return outcome.map_err(|error| inner.record_error(error)),
@@ -467,7 +496,7 @@ impl<Events: ReplaySink> Page<Events> {
 mod tests {
     use super::*;
     use crate::store::StoreSettings;
-    use crate::store::tests::harness::{Backend, Harness, RawWriteSink, delete, event, id, replay_from, small};
+    use crate::store::tests::harness::{Backend, Harness, RawWriteSink, delete, event, id, replay_from, small, uncached};
 
     #[tokio::test]
     async fn write_is_passed_raw_unless_limit_or_deletion_splits_it() {
@@ -494,6 +523,24 @@ mod tests {
         assert_eq!(read(Replay { events_max: 9, ..replay_from(21) }).await, (9, 0, Some(30)));
         assert_eq!(read(Replay { events_max: 19, to: SequenceNumber(29), ..replay_from(11) }).await, (19, 1, None));
         assert_eq!(read(Replay { bytes_max: 1, ..replay_from(11) }).await, (1, 0, Some(12)));
+    }
+
+    #[tokio::test]
+    async fn listed_head_has_the_repairs_and_gives_way_to_a_later_deletion() {
+        let mut harness = Harness::new(Backend::memory(), uncached()).await;
+        harness.append("a", 3).await;
+        harness.apply(Vec::from_iter(harness.repair("a", 2, None, true))).await;
+        harness.restart().await;
+        let listed = harness.store().list_journals("", None, 1).await.expect("lists").journals.remove(0);
+        let numbers = async |harness: &Harness| {
+            let page = harness.store().read_listed_into(&listed, replay_from(1), Vec::with_capacity).await.expect("reads");
+            Vec::from_iter(page.events.iter().map(|stored: &StoredEvent| stored.event.sequence_number.0))
+        };
+        assert_eq!(numbers(&harness).await, [1, 3]);
+        harness.apply(vec![delete("a", 3, true)]).await;
+        harness.purge_rows().await;
+        harness.restart().await;
+        assert!(numbers(&harness).await.is_empty());
     }
 
     #[tokio::test]
