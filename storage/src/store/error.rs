@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn newer_row_format_is_fatal_but_not_corruption() {
-        let newer = cairn_machine::Head::decode(&bytes::Bytes::from_static(&[2, 0])).expect_err("version 2");
-        assert!(matches!(newer.into(), StoreError::Broken { reason } if reason.contains("version 2")));
+        let newer = cairn_machine::Head::decode(&bytes::Bytes::from_static(&[99, 0])).expect_err("version 99");
+        assert!(matches!(newer.into(), StoreError::Broken { reason } if reason.contains("version 99")));
     }
 }
