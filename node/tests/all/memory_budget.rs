@@ -99,9 +99,13 @@ async fn readers_of_every_kind_queue_within_the_budget_and_are_all_served() {
 async fn one_client_that_stops_reading_does_not_delay_another() {
     let cluster = node().await;
     let channel = narrow_channel(&cluster);
-    let mut stalled = join_all((0..70).map(|kind| open(channel.clone(), kind))).await;
+    // Before the others, or it might wait for the memory that they hold.
+    let mut first = open(channel.clone(), 0).await;
+    eventually("it has a page", async || (gauge(&cluster, "cairn_response_buffer_bytes").await >= EVENT_BYTES).then_some(()))
+        .await;
+    let _stalled = join_all((1..70).map(|kind| open(channel.clone(), kind))).await;
     read_all(open(cluster.channel(1), 0).await).await;
-    assert!(stalled[0].next().await.is_some_and(|first| first.is_ok()), "it was not closed to make room");
+    assert!(first.next().await.is_some_and(|page| page.is_ok()), "it was not closed to make room");
 }
 
 #[tokio::test]
