@@ -28,7 +28,8 @@ impl Journal {
     pub fn follow(&self, from: u64) -> Follow {
         let from = SequenceNumber(from.clamp(1, SequenceNumber::MAX.0 + 1));
         let buffer = WriteBuffer::<StoredEvent>::new(|event| event.position, |one, other| one.write_first == other.write_first);
-        Follow { inner: ResumableStream::new(JournalCursor { target: self.read_target(), journal: self.clone(), from, buffer }) }
+        let cursor = JournalCursor { target: self.read_target(), journal: self.clone(), from, buffer, has_rewound: false };
+        Follow { inner: ResumableStream::new(cursor) }
     }
 }
 
@@ -67,6 +68,7 @@ struct JournalCursor {
     target: Target,
     from: SequenceNumber,
     buffer: WriteBuffer<StoredEvent>,
+    has_rewound: bool,
 }
 
 impl Cursor for JournalCursor {
@@ -106,7 +108,14 @@ impl Cursor for JournalCursor {
             return Ok(Vec::new());
         }
         self.from = SequenceNumber(followed_to.0 + 1);
-        Ok(self.buffer.pass(events, message.write_goes_on_at.map(position).transpose()?))
+        Ok(self.buffer.pass(events, message.write_goes_on_at.map(position).transpose()?).unwrap_or_else(|held| {
+            (self.from, self.has_rewound) = (held.event.sequence_number, true);
+            Vec::new()
+        }))
+    }
+
+    fn take_rewind(&mut self) -> bool {
+        std::mem::take(&mut self.has_rewound)
     }
 
     fn is_done(&self) -> bool {
@@ -243,7 +252,7 @@ impl<T: InShard> FollowShardRequest<T> {
         let (target, beginnings) = (Target::Shard(shard), T::IS_BEGINNING);
         let request = cairn_api::FollowShard { shard, after, tag: None, slices: None, current: false, beginnings };
         let buffer = WriteBuffer::new(T::position, T::is_of_one_write);
-        Self { cursor: ShardCursor { client, target, request, state_to: None, is_done: false, buffer } }
+        Self { cursor: ShardCursor { client, target, request, state_to: None, is_done: false, buffer, has_rewound: false } }
     }
 
     /// Ends the stream at the position that the shard had when the stream was first opened, instead of waiting for new events.
@@ -275,6 +284,7 @@ struct ShardCursor<T> {
     state_to: Option<Position>,
     is_done: bool,
     buffer: WriteBuffer<T>,
+    has_rewound: bool,
 }
 
 impl<T: InShard> Cursor for ShardCursor<T> {
@@ -333,7 +343,14 @@ impl<T: InShard> Cursor for ShardCursor<T> {
         }
         self.request.after = followed_to;
         // The end position is a write boundary. A write that is split beyond it was filtered out above.
-        Ok(self.buffer.pass(items, continues_at.filter(|_| !self.is_done)))
+        Ok(self.buffer.pass(items, continues_at.filter(|_| !self.is_done)).unwrap_or_else(|held| {
+            (self.request.after, self.is_done, self.has_rewound) = (Position(held.position().0 - 1), false, true);
+            Vec::new()
+        }))
+    }
+
+    fn take_rewind(&mut self) -> bool {
+        std::mem::take(&mut self.has_rewound)
     }
 
     fn is_done(&self) -> bool {

@@ -110,7 +110,8 @@ impl SubscribeRequest {
     /// Creates the stream. It connects when it is first polled.
     #[must_use]
     pub fn start(self) -> Subscription {
-        let cursor = SubscriptionCursor { released_to: self.after.clone(), rest: self, held: Vec::new(), is_done: false };
+        let released_to = self.after.clone();
+        let cursor = SubscriptionCursor { released_to, rest: self, held: Vec::new(), is_done: false, has_rewound: false };
         Subscription { inner: ResumableStream::new(cursor) }
     }
 }
@@ -168,10 +169,11 @@ struct SubscriptionCursor {
     /// The offset before `held`.
     released_to: SubscriptionOffset,
     is_done: bool,
+    has_rewound: bool,
 }
 
 impl SubscriptionCursor {
-    /// Whether `next` is the event that the last message announced. If not, the held events were deleted with it.
+    /// Whether `next` is the event that the last message announced.
     fn is_continued_by(&self, next: Option<&SubscribedEvent>) -> Result<bool, Invalid> {
         let Some((last, next)) = self.held.last().zip(next) else { return Ok(false) };
         let offset = Offset::from_bytes(self.rest.after.as_bytes())?;
@@ -225,8 +227,12 @@ impl Cursor for SubscriptionCursor {
         if self.is_continued_by(events.first()).map_err(Error::unreadable)? {
             self.held.append(&mut events);
             std::mem::swap(&mut self.held, &mut events);
+        } else if !self.held.is_empty() {
+            // A deletion of the announced event takes the held ones too, but a skip does not. Only the node knows which it was.
+            self.held.clear();
+            (self.rest.after, self.has_rewound) = (self.released_to.clone(), true);
+            return Ok(Vec::new());
         }
-        self.held.clear();
         self.rest.after = SubscriptionOffset::received(&message.offset);
         self.is_done = message.caught_up && self.rest.request.current;
         match events.last().filter(|_| message.write_continues) {
@@ -237,6 +243,10 @@ impl Cursor for SubscriptionCursor {
             },
         }
         Ok(events)
+    }
+
+    fn take_rewind(&mut self) -> bool {
+        std::mem::take(&mut self.has_rewound)
     }
 
     fn is_done(&self) -> bool {

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - An event is released only after all later visible events of its atomic write have arrived.
-//! - Only deleted events are discarded: deleting an event also deletes all earlier events in its journal.
+//! - No event is dropped on a guess. If the announced event does not come, it was either deleted, and the held events with it, or
+//!   skipped, which leaves them visible. Only the node knows which, so the write is read again from the first held event.
 
 use cairn_machine::Position;
 
@@ -26,10 +27,17 @@ impl<T> WriteBuffer<T> {
     }
 
     /// Accepts the items of a message that advanced the subscription, and returns those that can be released.
-    pub(super) fn pass(&mut self, mut items: Vec<T>, continues_at: Option<Position>) -> Vec<T> {
+    ///
+    /// # Errors
+    ///
+    /// The first held event, if `items` do not continue its write. The buffer is then empty, and the caller must read again from there.
+    pub(super) fn pass(&mut self, mut items: Vec<T>, continues_at: Option<Position>) -> Result<Vec<T>, T> {
         let mut held = std::mem::take(&mut self.events);
         let awaited = std::mem::replace(&mut self.continues_at, continues_at);
-        if !held.is_empty() && items.first().map(self.position_of) == awaited {
+        if !held.is_empty() {
+            if items.first().map(self.position_of) != awaited {
+                return Err(held.swap_remove(0));
+            }
             held.append(&mut items);
             items = held;
         }
@@ -40,7 +48,7 @@ impl<T> WriteBuffer<T> {
                 begin => self.events = items.split_off(begin),
             }
         }
-        items
+        Ok(items)
     }
 }
 
@@ -49,7 +57,7 @@ mod tests {
     use super::*;
 
     /// Each event is represented by its position. Positions with the same tens digit form one atomic write.
-    fn released(messages: &[(&[u64], Option<u64>)]) -> Vec<Vec<u64>> {
+    fn released(messages: &[(&[u64], Option<u64>)]) -> Vec<Result<Vec<u64>, u64>> {
         let mut buffer = WriteBuffer::new(|event| Position(*event), |one, other| one / 10 == other / 10);
         messages.iter().map(|(items, continues_at)| buffer.pass(items.to_vec(), continues_at.map(Position))).collect()
     }
@@ -57,14 +65,14 @@ mod tests {
     #[test]
     fn write_spanning_messages_is_released_with_its_last_event() {
         let messages = released(&[(&[9, 10, 11], Some(14)), (&[14], Some(15)), (&[15, 20], Some(21)), (&[21], None)]);
-        assert_eq!(messages, [vec![9], vec![], vec![10, 11, 14, 15], vec![20, 21]]);
+        assert_eq!(messages, [vec![9], vec![], vec![10, 11, 14, 15], vec![20, 21]].map(Ok));
     }
 
     #[test]
-    fn partial_write_is_discarded_if_its_continuation_is_missing() {
+    fn partial_write_is_read_again_if_its_continuation_is_missing() {
         for next in [&[][..], &[13, 14], &[20]] {
             let messages = released(&[(&[9, 10, 11], Some(12)), (next, None), (&[30], None)]);
-            assert_eq!(messages, [&[9], next, &[30]]);
+            assert_eq!(messages, [Ok(vec![9]), Err(10), Ok(vec![30])]);
         }
     }
 }

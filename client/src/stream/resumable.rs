@@ -41,6 +41,10 @@ pub(crate) trait Cursor: Send + Sync + 'static {
     fn open(&mut self, node: Arc<Node>) -> BoxFuture<'static, Result<Messages<Self::Message>, Failed>>;
     /// Decodes a message and advances the cursor past it.
     fn take(&mut self, message: Self::Message) -> Result<Vec<Self::Item>, Error>;
+    /// Whether the last message moved the cursor back, so that the stream must be reopened there.
+    fn take_rewind(&mut self) -> bool {
+        false
+    }
     /// Whether the stream has ended normally.
     fn is_done(&self) -> bool;
     /// The progress after all decoded items.
@@ -132,6 +136,9 @@ impl<C: Cursor> Running<C> {
 
     fn take(mut self: Box<Self>, message: C::Message) -> Fetched<C> {
         let items = self.cursor.take(message)?;
+        if self.cursor.take_rewind() {
+            self.open = None;
+        }
         Ok((self, Some(items)))
     }
 }
@@ -157,6 +164,8 @@ pub(crate) struct ResumableStream<C: Cursor> {
     mark: C::Mark,
     /// The progress after the buffered items. It becomes `mark` when the buffer is drained.
     read_to: C::Mark,
+    /// The error that ended the stream.
+    failure: Option<Box<Error>>,
 }
 
 impl<C: Cursor> ResumableStream<C> {
@@ -172,7 +181,7 @@ impl<C: Cursor> ResumableStream<C> {
     fn running(cursor: C, open: Option<(Messages<C::Message>, String)>) -> Self {
         let mark = cursor.mark();
         let idle = Some(Box::new(Running { cursor, open }));
-        Self { idle, fetching: None, buffer: Vec::new().into_iter(), read_to: mark.clone(), mark }
+        Self { idle, fetching: None, buffer: Vec::new().into_iter(), read_to: mark.clone(), mark, failure: None }
     }
 
     /// The progress as of the last delivered item.
@@ -198,13 +207,18 @@ impl<C: Cursor> ResumableStream<C> {
         self.buffer.next()
     }
 
+    /// Repeats the error that ended the stream, so that a reader who asks again does not take it for complete.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        self.failure.as_deref().cloned().map_or(Ok(()), Err)
+    }
+
     /// Ready when an item is buffered or the stream has ended.
     pub(crate) fn poll_filled(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         while self.buffer.len() == 0 {
             if let Some(fetching) = &mut self.fetching {
                 let fetched = std::task::ready!(fetching.as_mut().poll(context));
                 self.fetching = None;
-                let (running, items) = fetched?;
+                let (running, items) = fetched.inspect_err(|error| self.failure = Some(Box::new(error.clone())))?;
                 self.read_to = running.cursor.mark();
                 if items.as_ref().is_none_or(Vec::is_empty) {
                     self.mark = self.read_to.clone();
@@ -242,8 +256,9 @@ macro_rules! stream_of {
             ///
             /// # Errors
             ///
-            /// Returns the [`Error`](crate::Error) that ended the stream.
+            /// Returns the [`Error`](crate::Error) that ended the stream, at this call and every later one.
             pub async fn next(&mut self) -> Result<Option<$item>, $crate::error::Error> {
+                self.inner.check()?;
                 std::future::poll_fn(|context| self.inner.poll_filled(context)).await?;
                 Ok(self.inner.take_item())
             }
