@@ -3,74 +3,58 @@
 //! Invariants
 //! - A run keeps no state of its own. It finds where to continue from both sides, so it can be interrupted at any time.
 //! - Events are stored in the source's order, and only up to a point below which no transaction can still commit.
+//! - Whatever resembles persistence data is copied and compared, or [named](tables). A doubt is an [obstacle](obstacles).
 //! - Only journals whose writer is this source's are changed.
 
+pub mod connection;
 mod journals;
+mod obstacles;
 pub mod offsets;
 mod rows;
 pub mod schema;
 pub mod source;
+pub mod survey;
+pub mod tables;
+mod tunnel;
 mod verify;
 
 use std::cell::Cell;
 
 use anyhow::Context;
 use cairn_client::{Cairn, Error, NewSnapshot};
-use cairn_machine::{Criteria, Event, Origin, PersistenceId, SequenceNumber, StoredEvent};
+use cairn_machine::{Event, Origin, PersistenceId, SequenceNumber, StoredEvent};
 use futures::{Stream, TryStreamExt, stream};
 use indicatif::ProgressBar;
 use serde::Serialize;
-use sqlx::AssertSqlSafe;
 
-use crate::exit::{Exit, ExitError};
 use crate::import::snapshots::{self, Found};
 use crate::import::{self, ImportSettings, Imported, Input, InputDeletion, InputWrite, difference};
 use crate::progress;
 use journals::{Journals, Pair};
-use schema::{Layout, STATE, STATE_DELETED};
+use obstacles::Obstacles;
+use schema::{STATE, STATE_DELETED};
 use source::Source;
+use survey::{Account, Survey, removed_snapshots, survey};
 
 /// Journals that are read concurrently. Each may buffer a page of events.
 const READS_MAX: usize = 128;
-/// Journals for which one query finds the first missing event.
-const JOURNALS_PER_QUERY: usize = 10_000;
 
 /// The result of a run. The names are a stable interface.
 #[derive(Debug, Serialize)]
 pub struct Migrated {
-    layout: Layout,
-    tables: String,
+    /// What the survey found.
+    #[serde(flatten)]
+    pub account: Account,
     events_stored: u64,
     durable_states_stored: u64,
     snapshots_stored: u64,
-    snapshots_deleted: u64,
-    old_snapshots_left_out: u64,
     journals_with_new_deletions: u64,
     journals_compared: u64,
     events_compared: u64,
     /// Journals in which the two sides differ.
     pub different_journals: u64,
-    /// Events and durable states that were written after the point.
-    pub left_for_next_run: u64,
     /// Places where a shard's order departs from the source's.
     pub out_of_order: u64,
-}
-
-/// What a first look at both sides finds.
-#[derive(Default)]
-struct Survey {
-    /// No missing event has a lower key.
-    first_key: Option<i64>,
-    is_unordered: bool,
-    /// An upper bound, because numbers may have gaps.
-    missing_events: u64,
-    journals: u64,
-    /// Journals whose marks in the source are ahead of the cluster's. Copying their events may already raise them.
-    journals_lacking_marks: u64,
-    states: u64,
-    snapshots: u64,
-    snapshots_left_out: u64,
-    later_rows: u64,
 }
 
 struct Run<'a> {
@@ -87,9 +71,10 @@ struct Run<'a> {
 /// # Errors
 /// If either side fails, the cluster has other writers, or Cairn cannot store a row. The run is safe to repeat.
 pub async fn migrate(source: &Source, cairn: &Cairn, deletes_missing: bool) -> anyhow::Result<Migrated> {
-    let mut journals = Journals::open(source).await?;
-    let survey =
-        shown(progress::spinner("survey"), async |_| survey(source, cairn, &mut journals, deletes_missing).await).await?;
+    let obstacles = Obstacles::default();
+    let mut journals = Journals::open(source, &obstacles).await?;
+    let surveying = async |bar: &ProgressBar| survey(source, cairn, &mut journals, deletes_missing, &obstacles, bar).await;
+    let survey = shown(progress::spinner("survey"), surveying).await?;
     let events = &source.schema.events;
     let run =
         Run { source, cairn, events: if survey.is_unordered { rows::with_due_keys(events) } else { events.clone() }, survey };
@@ -100,18 +85,14 @@ pub async fn migrate(source: &Source, cairn: &Cairn, deletes_missing: bool) -> a
     let snapshots_stored = shown(progress::bar("snapshots", snapshots), async |bar| run.copy_snapshots(bar).await).await?;
     let verified = shown(progress::bar("compare", count), async |bar| verify::verify(&run, &mut journals, bar).await).await?;
     Ok(Migrated {
-        layout: source.schema.layout,
-        tables: Vec::from_iter(source.schema.tables.iter().map(|table| &*table.name)).join(", "),
+        account: run.survey.account,
         events_stored: events.stored,
         durable_states_stored: states.stored,
         snapshots_stored,
-        snapshots_deleted: deleted.snapshots.get(),
-        old_snapshots_left_out: run.survey.snapshots_left_out,
-        journals_with_new_deletions: run.survey.journals_lacking_marks + deleted.journals.get(),
+        journals_with_new_deletions: run.survey.journals_lacking_marks + deleted,
         journals_compared: verified.journals,
         events_compared: verified.events,
         different_journals: verified.different_journals,
-        left_for_next_run: run.survey.later_rows,
         out_of_order: events.out_of_order,
     })
 }
@@ -120,63 +101,7 @@ pub async fn migrate(source: &Source, cairn: &Cairn, deletes_missing: bool) -> a
 async fn shown<T>(bar: ProgressBar, stage: impl AsyncFnOnce(&ProgressBar) -> anyhow::Result<T>) -> anyhow::Result<T> {
     let result = stage(&bar).await;
     bar.finish_and_clear();
-    result
-}
-
-/// Changes nothing, so a refusal comes before the first write.
-async fn survey(source: &Source, cairn: &Cairn, journals: &mut Journals, deletes_missing: bool) -> anyhow::Result<Survey> {
-    let (mut survey, mut reader) = (Survey::default(), source.reader().await?);
-    let query = format!(
-        "SELECT min(key) FROM ({}) e JOIN unnest($1::text[], $2::int8[]) AS copied (id, highest) USING (id) WHERE number > highest",
-        source.schema.events
-    );
-    let mut groups = journals.pairs(cairn).await?.try_chunks(JOURNALS_PER_QUERY);
-    while let Some(pairs) = groups.try_next().await.map_err(|error| error.1)? {
-        let (mut ids, mut numbers, mut keys) = (Vec::new(), Vec::new(), Vec::from_iter(survey.first_key));
-        for pair in &pairs {
-            let (summary, head) = (&pair.source, pair.head());
-            let highest = head.highest;
-            if let Some(listing) = pair.target.as_ref().filter(|_| !summary.exists && !deletes_missing)
-                && (listing.snapshots > 0 || !missing_deletion(cairn, pair).await?.is_empty())
-            {
-                let message = format!(
-                    "the source has no row of {:?}, which an earlier run copied; if this is the same database and the application \
-                     has removed it, pass --delete-missing",
-                    pair.id
-                );
-                return Err(ExitError::new(Exit::Rejected, message).into());
-            }
-            if highest < summary.last {
-                survey.missing_events += summary.last.0 - highest.max(summary.removed_to).0;
-                if highest < summary.first {
-                    keys.push(summary.first_key);
-                } else {
-                    ids.push(pair.id.as_str());
-                    numbers.push(highest.to_wire());
-                }
-            }
-            let lacks_marks = head.deleted_to < summary.deleted_to || head.removed_to < summary.removed_to;
-            survey.journals_lacking_marks += u64::from(lacks_marks && summary.later_rows == 0);
-            survey.is_unordered |= summary.is_unordered;
-            survey.journals += 1;
-            survey.states += u64::from(summary.is_state);
-            survey.snapshots += summary.snapshots.len() as u64;
-            survey.snapshots_left_out += summary.snapshots_left_out;
-            survey.later_rows += summary.later_rows;
-        }
-        if !ids.is_empty() {
-            keys.push(sqlx::query_scalar(AssertSqlSafe(&*query)).bind(ids).bind(numbers).fetch_one(&mut reader).await?);
-        }
-        survey.first_key = keys.into_iter().min();
-    }
-    Ok(survey)
-}
-
-#[derive(Default)]
-struct Deleted {
-    /// Those without marks in the source: durable states, and journals whose rows are all gone.
-    journals: Cell<u64>,
-    snapshots: Cell<u64>,
+    result.map_err(|error| error.downcast().map_or_else(|other| other, |rows::BadRow(row)| obstacles::with_hint(&row).into()))
 }
 
 impl Run<'_> {
@@ -222,32 +147,26 @@ impl Run<'_> {
     }
 
     /// Deletes the snapshots and the events of earlier runs that the source has deleted, and sets the remaining marks.
-    async fn delete(&self, journals: &mut Journals, bar: &ProgressBar) -> anyhow::Result<Deleted> {
-        let totals = Deleted::default();
-        let deleted = &totals;
+    /// Returns the number of such journals without marks in the source: durable states, and those whose rows are all gone.
+    async fn delete(&self, journals: &mut Journals<'_>, bar: &ProgressBar) -> anyhow::Result<u64> {
+        let unmarked = &Cell::new(0);
         let prepare = |pair: Pair| async move {
             bar.inc(1);
             let journal = self.cairn.journal_of(pair.id.clone());
-            match &pair.target {
-                // A snapshot alone would not make the journal this source's.
-                None if !pair.source.snapshots.is_empty() => drop(journal.claim_as(self.source.writer.clone()).await?),
-                Some(listing) if listing.snapshots > 0 => {
-                    for stored in journal.snapshots(Criteria::LATEST).await? {
-                        if pair.source.snapshots.binary_search(&stored.sequence_number).is_err() {
-                            journal.delete_snapshot(stored.sequence_number, None).await?;
-                            deleted.snapshots.update(|count| count + 1);
-                        }
-                    }
-                }
-                _ => {}
+            // A snapshot alone would not make the journal this source's.
+            if pair.target.is_none() && !pair.source.snapshots.is_empty() {
+                journal.claim_as(self.source.writer.clone()).await?;
+            }
+            for number in removed_snapshots(self.cairn, &pair).await? {
+                journal.delete_snapshot(number, None).await?;
             }
             let inputs = missing_deletion(self.cairn, &pair).await?;
-            deleted.journals.update(|count| count + u64::from(!inputs.is_empty() && pair.source.deleted_to.0 == 0));
+            unmarked.update(|count| count + u64::from(!inputs.is_empty() && pair.source.deleted_to.0 == 0));
             anyhow::Ok(stream::iter(inputs.into_iter().map(Ok)))
         };
         let inputs = journals.pairs(self.cairn).await?.map_ok(prepare).try_buffered(READS_MAX).try_flatten();
         self.import(inputs, bar).await.context("apply the deletions")?;
-        Ok(totals)
+        Ok(unmarked.get())
     }
 
     /// Returns how many were new or changed.

@@ -60,6 +60,9 @@ struct Grants {
     /// Allow reading and writing them.
     #[arg(long, value_name = "PREFIX", value_parser = prefix)]
     write: Vec<String>,
+    /// Allow writing them with original times and writers.
+    #[arg(long, value_name = "PREFIX", value_parser = prefix)]
+    import: Vec<String>,
     /// Allow deleting their events and snapshots.
     #[arg(long, value_name = "PREFIX", value_parser = prefix)]
     delete: Vec<String>,
@@ -98,8 +101,15 @@ struct Entry<'a> {
 impl Entry<'_> {
     /// Begins with an empty line, in case the file that it is appended to does not end with a line break.
     fn toml_lines(&self) -> Vec<String> {
-        let Grants { read, write, delete, roles } = self.grants;
-        let lists = [("tokens", &self.tokens[..]), ("read", read), ("write", write), ("delete", delete), ("roles", roles)];
+        let Grants { read, write, import, delete, roles } = self.grants;
+        let lists = [
+            ("tokens", &self.tokens[..]),
+            ("read", read),
+            ("write", write),
+            ("import", import),
+            ("delete", delete),
+            ("roles", roles),
+        ];
         let lists = lists.into_iter().filter(|(_, list)| !list.is_empty());
         let lists = lists.map(|(key, list)| format!("{key} = {}", toml::Value::from(list.to_vec())));
         [String::new(), format!("[principals.{}]", self.principal)].into_iter().chain(lists).collect()

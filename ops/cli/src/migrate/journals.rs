@@ -8,6 +8,7 @@ use futures::{Stream, StreamExt, TryStreamExt, stream};
 use sqlx::postgres::PgRow;
 use sqlx::{AssertSqlSafe, PgConnection, Row, raw_sql};
 
+use super::obstacles::Obstacles;
 use super::rows::{DUE, SNAPSHOTS_COPIED_MAX, number};
 use super::source::{Source, WRITER_PREFIX};
 use crate::exit::{Exit, ExitError};
@@ -58,27 +59,31 @@ impl Pair {
 }
 
 /// A cursor over the source's journals.
-pub struct Journals {
+pub struct Journals<'o> {
     connection: PgConnection,
     writer: WriterId,
+    obstacles: &'o Obstacles,
 }
 
-impl Journals {
+impl<'o> Journals<'o> {
     /// Declares the cursor.
     ///
     /// # Errors
     /// If the database fails.
-    pub async fn open(source: &Source) -> anyhow::Result<Self> {
+    pub async fn open(source: &Source, obstacles: &'o Obstacles) -> anyhow::Result<Self> {
         let (schema, point) = (&source.schema, source.point);
         let declare = format!(
             "DECLARE journals SCROLL CURSOR FOR
              SELECT convert_from(id, 'UTF8') AS name, * FROM (
                 SELECT id, min(number) AS first, min(key) AS first_key, max(number) FILTER (WHERE due <= {last}) AS last,
                     max(number) AS highest, count(*) FILTER (WHERE due > {last}) AS later, bool_or(due > key) AS is_unordered,
-                    min(number) FILTER (WHERE NOT deleted) AS first_live, max(number) FILTER (WHERE deleted) AS last_deleted
-                FROM (SELECT convert_to(id, 'UTF8') AS id, number, key, deleted, {DUE} AS due FROM ({events}) e) e GROUP BY 1) e
+                    min(number) FILTER (WHERE NOT deleted) AS first_live, max(number) FILTER (WHERE deleted) AS last_deleted,
+                    bool_or(key IS NULL OR number IS NULL OR number = 0) AS is_incomplete, min(number) FILTER (WHERE number = previous) AS repeated
+                FROM (SELECT convert_to(id, 'UTF8') AS id, number, key, coalesce(deleted, false) AS deleted, {DUE} AS due,
+                    lag(number) OVER (PARTITION BY convert_to(id, 'UTF8') ORDER BY number) AS previous FROM ({events}) e) e GROUP BY 1) e
              FULL JOIN (SELECT convert_to(id, 'UTF8') AS id, max(number) AS marker FROM ({markers}) m GROUP BY 1) m USING (id)
-             FULL JOIN (SELECT convert_to(id, 'UTF8') AS id, count(*) AS states, count(*) FILTER (WHERE key > {last_state}) AS later_states
+             FULL JOIN (SELECT convert_to(id, 'UTF8') AS id, count(*) AS states, count(*) FILTER (WHERE key > {last_state}) AS later_states,
+                bool_or(key IS NULL) AS is_incomplete_state
                 FROM ({states}) d GROUP BY 1) d USING (id)
              FULL JOIN (SELECT convert_to(id, 'UTF8') AS id, count(*) AS all_snapshots,
                 (array_agg(number ORDER BY number DESC))[1:{SNAPSHOTS_COPIED_MAX}] AS snapshots FROM ({snapshots}) s GROUP BY 1) s USING (id)
@@ -92,19 +97,22 @@ impl Journals {
         );
         let mut connection = source.reader().await?;
         raw_sql(AssertSqlSafe(format!("SET LOCAL cursor_tuple_fraction = 1; {declare}"))).execute(&mut connection).await?;
-        Ok(Self { connection, writer: source.writer.clone() })
+        Ok(Self { connection, writer: source.writer.clone(), obstacles })
     }
 
-    /// Streams the journals from the start, with the cluster's current state. It fails at one that another writer has used.
+    /// Streams the journals from the start, with the cluster's current state. It reports those that Cairn cannot store, and those
+    /// that another writer has used.
     ///
     /// # Errors
     /// If the database fails.
     pub async fn pairs<'a>(
         &'a mut self,
         cairn: &Cairn,
-    ) -> anyhow::Result<impl Stream<Item = anyhow::Result<Pair>> + Unpin + use<'a>> {
+    ) -> anyhow::Result<impl Stream<Item = anyhow::Result<Pair>> + Unpin + use<'a, 'o>> {
         raw_sql("MOVE ABSOLUTE 0 IN journals").execute(&mut self.connection).await?;
-        let mut sources = sqlx::query("FETCH ALL FROM journals").fetch(&mut self.connection).map(|row| summary(&row?));
+        let obstacles = self.obstacles;
+        let rows = sqlx::query("FETCH ALL FROM journals").fetch(&mut self.connection);
+        let mut sources = rows.map(move |row| summary(&row?, obstacles)).try_filter_map(|found| std::future::ready(Ok(found)));
         let next_source = sources.try_next().await?;
         let mut targets = cairn.journals("").into_stream();
         let next_target = targets.try_next().await?;
@@ -121,7 +129,7 @@ impl Journals {
                     };
                     let summary = if order.is_le() { std::mem::replace(&mut source, sources.try_next().await?) } else { None };
                     let listing = if order.is_ge() { std::mem::replace(&mut target, targets.try_next().await?) } else { None };
-                    if let Some(pair) = pair(summary, listing, writer)? {
+                    if let Some(pair) = pair(summary, listing, writer).or_else(|used| obstacles.report(used).map(|()| None))? {
                         return Ok(Some((pair, (sources, targets, source, target))));
                     }
                 }
@@ -149,25 +157,37 @@ fn pair(source: Option<(PersistenceId, Summary)>, target: Option<Listing>, write
     Ok(source.map(|(id, source)| Pair { id, source, target }))
 }
 
-fn summary(row: &PgRow) -> anyhow::Result<(PersistenceId, Summary)> {
-    let name: &str = row.try_get("name")?;
-    let refuse = |why: &str| ExitError::input(format!("persistence id {name:?}: {why}"));
+/// `None` is a journal whose id Cairn cannot store.
+fn summary(row: &PgRow, obstacles: &Obstacles) -> anyhow::Result<Option<(PersistenceId, Summary)>> {
+    let name = row.try_get::<Option<&str>, _>("name")?.unwrap_or_default();
+    let refuse = |why: &str| obstacles.report(ExitError::input(format!("persistence id {name:?}: {why}")));
+    let id = match PersistenceId::new(name) {
+        Ok(id) => id,
+        Err(error) => return Ok(refuse(&error.to_string()).map(|()| None)?),
+    };
     let integer = |column: &str| row.try_get::<Option<i64>, _>(column).map(Option::unwrap_or_default);
-    let read = |column: &str| number(integer(column)?).map_err(|error| anyhow::Error::new(refuse(&error.to_string())));
+    let is_true = |column: &str| row.try_get::<Option<bool>, _>(column).map(Option::unwrap_or_default);
+    let read = |column: &str| integer(column).map(|found| number(found).unwrap_or_default());
     let (first, highest, first_live, marker) = (read("first")?, read("highest")?, read("first_live")?, read("marker")?);
-    let states = integer("states")?;
+    let (states, repeated) = (integer("states")?, integer("repeated")?);
+    let newest = row.try_get::<Option<Vec<Option<i64>>>, _>("snapshots")?.unwrap_or_default();
+    if is_true("is_incomplete")? || is_true("is_incomplete_state")? || integer("first")?.min(integer("marker")?) < 0 {
+        refuse("a row has a sequence number below 1, or no place in the source's order; correct the row")?;
+    }
+    if repeated > 0 {
+        refuse(&format!("several rows have sequence number {repeated}; remove all but one"))?;
+    }
+    if newest.windows(2).any(|pair| pair[0] == pair[1]) {
+        refuse("several snapshots have the same sequence number; remove all but one")?;
+    }
     if states > 1 || (states == 1 && highest.max(marker).0 > 0) {
         // Cairn keeps a durable state in the journal of its id.
-        return Err(refuse("it has both events and a durable state, or several states; rename one of them").into());
+        refuse("it has both events and a durable state, or several states; rename one of them")?;
     }
     if (first_live.0 > 0 && read("last_deleted")? > first_live) || (highest.0 > 0 && marker > highest) {
-        return Err(refuse(
-            "an event is deleted after one that is not; Cairn deletes only from the start, so remove or restore it",
-        )
-        .into());
+        refuse("an event is deleted after one that is not; Cairn deletes only from the start, so remove or restore it")?;
     }
     let before = |first: SequenceNumber, otherwise| first.0.checked_sub(1).map_or(otherwise, SequenceNumber);
-    let newest = row.try_get::<Option<Vec<i64>>, _>("snapshots")?.unwrap_or_default();
     let summary = Summary {
         exists: true,
         first,
@@ -176,10 +196,11 @@ fn summary(row: &PgRow) -> anyhow::Result<(PersistenceId, Summary)> {
         deleted_to: before(first_live, highest.max(marker)),
         removed_to: before(first, marker),
         later_rows: (integer("later")? + integer("later_states")?).unsigned_abs(),
-        is_unordered: row.try_get::<Option<bool>, _>("is_unordered")? == Some(true),
+        is_unordered: is_true("is_unordered")?,
         is_state: states == 1,
         snapshots_left_out: integer("all_snapshots")?.unsigned_abs() - newest.len() as u64,
-        snapshots: newest.into_iter().rev().map(number).collect::<Result<_, _>>()?,
+        // One without a valid number is refused when its row is read.
+        snapshots: newest.into_iter().rev().filter_map(|found| number(found?).ok()).collect(),
     };
-    Ok((PersistenceId::new(name).map_err(|error| refuse(&error.to_string()))?, summary))
+    Ok(Some((id, summary)))
 }

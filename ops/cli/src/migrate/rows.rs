@@ -2,8 +2,8 @@
 
 use anyhow::Context;
 use cairn_client::NewSnapshot;
-use cairn_machine::limits::SNAPSHOTS_MAX;
-use cairn_machine::{Event, Origin, Payload, PersistenceId, SequenceNumber, TimeRange, Timestamp, WriterId};
+use cairn_machine::limits::{MANIFEST_BYTES_MAX, METADATA_BYTES_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOTS_MAX};
+use cairn_machine::{Event, Origin, Payload, PersistenceId, SequenceNumber, TimeRange, Timestamp, WriterId, check_size};
 use cairn_node::internals::{Clock, SystemClock};
 use futures::{Stream, StreamExt};
 use sqlx::postgres::PgRow;
@@ -53,6 +53,8 @@ pub fn snapshots<'a>(
     );
     let snapshot = |row: &PgRow| {
         let (payload, metadata) = payloads(row)?;
+        check_size("bytes of a snapshot", payload.bytes.len(), SNAPSHOT_BYTES_MAX as usize)?;
+        check_size("bytes of metadata", metadata.as_ref().map_or(0, |metadata| metadata.bytes.len()), METADATA_BYTES_MAX)?;
         let snapshot =
             NewSnapshot { sequence_number: number(row.try_get(1)?)?, timestamp: Some(row.try_get(2)?), payload, metadata };
         Ok((PersistenceId::new(row.try_get::<&str, _>(0)?)?, snapshot))
@@ -68,11 +70,16 @@ pub fn number(number: i64) -> anyhow::Result<SequenceNumber> {
     Ok(SequenceNumber(number.try_into().context("a sequence number is negative")?))
 }
 
+/// A row that Cairn cannot store. The stream continues after it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct BadRow(#[source] pub ExitError);
+
 /// Names the row if it cannot be converted.
 fn convert<T>(row: &PgRow, what: &str, convert: impl Fn(&PgRow) -> anyhow::Result<T>) -> anyhow::Result<T> {
-    convert(row).or_else(|error| {
-        let (id, number) = (row.try_get::<&str, _>(0)?, row.try_get::<i64, _>(1)?);
-        Err(ExitError::input(format!("{what} {number} of {id:?}: {error}; correct the row, and run again")).into())
+    convert(row).map_err(|error| {
+        let (id, number) = (row.try_get::<&str, _>(0).unwrap_or_default(), row.try_get::<i64, _>(1).unwrap_or_default());
+        BadRow(ExitError::input(format!("{what} {number} of {id:?}: {error}; correct the row, and run again"))).into()
     })
 }
 
@@ -81,6 +88,7 @@ fn payloads(row: &PgRow) -> anyhow::Result<(Payload, Option<Payload>)> {
         let Some(bytes) = row.try_get::<Option<Vec<u8>>, _>(first + 2)? else { return Ok(None) };
         let serializer_id = row.try_get::<Option<i32>, _>(first)?.context("it has no serializer id")?;
         let manifest = row.try_get::<Option<String>, _>(first + 1)?.unwrap_or_default();
+        check_size("bytes of a serializer manifest", manifest.len(), MANIFEST_BYTES_MAX)?;
         Ok(Some(Payload { serializer_id, manifest, bytes: bytes.into() }))
     };
     Ok((read(3)?.context("it has no payload")?, read(6)?))

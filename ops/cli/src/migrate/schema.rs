@@ -7,41 +7,20 @@
 
 use std::collections::HashMap;
 
-use clap::Args;
 use serde::Serialize;
 use sqlx::PgConnection;
 use sqlx::postgres::types::Oid;
 
+use super::tables::{Chosen, Other, TableNames};
 use crate::exit::ExitError;
 
 /// The .NET ticks at the start of 1970.
 const EPOCH_TICKS: i64 = 621_355_968_000_000_000;
 const METADATA: &str = "meta_ser_id::int4 AS meta_serializer, meta_ser_manifest::text AS meta_manifest, meta_payload";
 const NO_METADATA: &str = "NULL::int4 AS meta_serializer, NULL::text AS meta_manifest, NULL::bytea AS meta_payload";
-/// Akka.NET's separator is a setting, and a list starts and ends with it.
-const SEPARATED_TAGS: &str = r"string_to_array(tags, coalesce(substring(tags FROM '^([^[:alnum:]]).*\1$'), ';'))";
+/// The lists that certainly have Akka.NET's default separator: words that it encloses and separates, or a single bare word.
+const PLAIN_TAGS: &str = "^(;([^;]*[^[:punct:][:space:]][^;]*;)+|[^[:punct:][:space:]]*)$";
 const MICROS_OF_TIMESTAMP: &str = "(extract(epoch FROM db_timestamp)::numeric * 1000000)::int8";
-
-/// The tables to copy, where their columns alone do not tell.
-#[derive(Debug, Default, Args)]
-#[command(next_help_heading = "Tables, if there are several of a kind (`none` leaves one out)")]
-pub struct TableNames {
-    /// Events.
-    #[arg(long, value_name = "NAME")]
-    journal_table: Option<String>,
-    /// Tags.
-    #[arg(long, value_name = "NAME")]
-    tag_table: Option<String>,
-    /// Snapshots.
-    #[arg(long, value_name = "NAME")]
-    snapshot_table: Option<String>,
-    /// Durable states. May be repeated.
-    #[arg(long, value_name = "NAME")]
-    state_table: Vec<String>,
-    /// Akka.NET's highest numbers.
-    #[arg(long, value_name = "NAME")]
-    metadata_table: Option<String>,
-}
 
 /// The plugin that wrote the tables. The names are a stable interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -58,7 +37,7 @@ pub enum Layout {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
+pub(super) enum Role {
     Journal,
     Tags,
     Snapshots,
@@ -67,45 +46,44 @@ enum Role {
 }
 
 impl Role {
-    fn flag(self) -> &'static str {
-        match self {
-            Self::Journal => "--journal-table",
-            Self::Tags => "--tag-table",
-            Self::Snapshots => "--snapshot-table",
-            Self::States => "--state-table",
-            Self::Metadata => "--metadata-table",
-        }
-    }
+    pub(super) const ALL: [Self; 5] = [Self::Journal, Self::Tags, Self::Snapshots, Self::States, Self::Metadata];
 }
 
 impl Layout {
-    const ALL: [Self; 4] = [Self::Jdbc, Self::R2dbc, Self::AkkaNetDefault, Self::AkkaNetPostgresql];
+    /// The layout in which `table` has this role.
+    pub(super) fn of(role: Role, table: &Table) -> Option<Self> {
+        [Self::Jdbc, Self::R2dbc, Self::AkkaNetDefault, Self::AkkaNetPostgresql]
+            .into_iter()
+            .find(|layout| layout.fits(role, table))
+    }
 
-    /// The usual name of a table, and the columns that it has besides `persistence_id`.
-    fn table(self, role: Role) -> Option<(&'static str, &'static str)> {
+    pub(super) fn is_akka_net(self) -> bool {
+        matches!(self, Self::AkkaNetDefault | Self::AkkaNetPostgresql)
+    }
+
+    /// The columns that a table has besides `persistence_id`.
+    fn columns(self, role: Role) -> Option<&'static str> {
         Some(match (self, role) {
-            (Self::Jdbc, Role::Journal) => ("event_journal", "ordering sequence_number deleted write_timestamp event_payload"),
-            (Self::Jdbc, Role::Tags) => ("event_tag", "event_id tag"),
-            (Self::Jdbc, Role::Snapshots) => ("snapshot", "sequence_number created snapshot_ser_id snapshot_payload"),
-            (Self::Jdbc, Role::States) => ("durable_state", "global_offset revision state_serial_id state_payload"),
-            (Self::R2dbc, Role::Journal) => ("event_journal", "seq_nr db_timestamp deleted event_payload"),
-            (Self::R2dbc, Role::Snapshots) => ("snapshot", "seq_nr write_timestamp ser_id snapshot"),
-            (Self::R2dbc, Role::States) => ("durable_state", "revision db_timestamp state_ser_id state_payload"),
-            (Self::AkkaNetDefault, Role::Journal) => ("journal", "ordering sequence_number deleted created message identifier"),
-            (Self::AkkaNetDefault, Role::Snapshots) => ("snapshot", "sequence_number created snapshot serializer_id"),
-            (Self::AkkaNetDefault, Role::Metadata) => ("journal_metadata", "sequence_number"),
-            (Self::AkkaNetPostgresql, Role::Journal) => {
-                ("event_journal", "ordering sequence_nr is_deleted created_at payload serializer_id")
-            }
-            (Self::AkkaNetPostgresql, Role::Snapshots) => ("snapshot_store", "sequence_nr created_at payload serializer_id"),
-            (Self::AkkaNetPostgresql, Role::Metadata) => ("metadata", "sequence_nr"),
-            (Self::AkkaNetDefault | Self::AkkaNetPostgresql, Role::Tags) => ("tags", "ordering_id tag"),
+            (Self::Jdbc, Role::Journal) => "ordering sequence_number deleted write_timestamp event_payload",
+            (Self::Jdbc, Role::Tags) => "event_id tag",
+            (Self::Jdbc, Role::Snapshots) => "sequence_number created snapshot_ser_id snapshot_payload",
+            (Self::Jdbc, Role::States) => "global_offset revision state_serial_id state_payload",
+            (Self::R2dbc, Role::Journal) => "seq_nr db_timestamp deleted event_payload",
+            (Self::R2dbc, Role::Snapshots) => "seq_nr write_timestamp ser_id snapshot",
+            (Self::R2dbc, Role::States) => "revision db_timestamp state_ser_id state_payload",
+            (Self::AkkaNetDefault, Role::Journal) => "ordering sequence_number deleted created message identifier",
+            (Self::AkkaNetDefault, Role::Snapshots) => "sequence_number created snapshot serializer_id",
+            (Self::AkkaNetDefault, Role::Metadata) => "sequence_number",
+            (Self::AkkaNetPostgresql, Role::Journal) => "ordering sequence_nr is_deleted created_at payload serializer_id",
+            (Self::AkkaNetPostgresql, Role::Snapshots) => "sequence_nr created_at payload serializer_id",
+            (Self::AkkaNetPostgresql, Role::Metadata) => "sequence_nr",
+            (Self::AkkaNetDefault | Self::AkkaNetPostgresql, Role::Tags) => "ordering_id tag",
             _ => return None,
         })
     }
 
-    fn fits(self, role: Role, table: &Table) -> bool {
-        let Some((_, columns)) = self.table(role) else { return false };
+    pub(super) fn fits(self, role: Role, table: &Table) -> bool {
+        let Some(columns) = self.columns(role) else { return false };
         let has_all = |columns: &str| columns.split(' ').all(|column| table.has(column));
         match role {
             Role::Tags if self == Self::Jdbc => {
@@ -125,22 +103,33 @@ pub struct Table {
     pub oid: Oid,
     /// Its schema and name, quoted for SQL.
     pub name: String,
-    schema: String,
-    short_name: String,
+    /// Whether the user may read all its rows.
+    pub is_readable: bool,
+    pub(super) schema: String,
+    pub(super) short_name: String,
     /// The type of each column.
-    columns: HashMap<String, String>,
+    pub(super) columns: HashMap<String, String>,
+}
+
+impl PartialEq for Table {
+    fn eq(&self, other: &Self) -> bool {
+        self.oid == other.oid
+    }
 }
 
 impl Table {
     /// Lists all tables.
     pub async fn all(connection: &mut PgConnection) -> sqlx::Result<Vec<Self>> {
         let query = "SELECT c.oid, format('%I.%I', nspname, relname), nspname::text, relname::text,
+                has_schema_privilege(n.oid, 'USAGE') AND has_any_column_privilege(c.oid, 'SELECT') AND NOT row_security_active(c.oid),
                 array_agg(attname::text), array_agg(format_type(atttypid, NULL))
             FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON attrelid = c.oid
             WHERE relkind IN ('r', 'p') AND NOT relispartition AND relpersistence <> 't' AND attnum > 0 AND NOT attisdropped
-            GROUP BY 1, 2, 3, 4 ORDER BY 2";
-        let rows: Vec<(_, _, _, _, Vec<String>, Vec<String>)> = sqlx::query_as(query).fetch_all(connection).await?;
-        let table = |(oid, name, schema, short_name, columns, types)| Self {
+                AND nspname NOT IN ('pg_catalog', 'information_schema')
+            GROUP BY 1, 2, 3, 4, 5 ORDER BY 2";
+        let rows: Vec<(_, _, _, _, _, Vec<String>, Vec<String>)> = sqlx::query_as(query).fetch_all(connection).await?;
+        let table = |(oid, name, schema, short_name, is_readable, columns, types)| Self {
+            is_readable,
             oid,
             name,
             schema,
@@ -160,7 +149,7 @@ impl Table {
         self.schema == other.schema
     }
 
-    fn is_named(&self, name: &str) -> bool {
+    pub(super) fn is_named(&self, name: &str) -> bool {
         name == self.name || name == self.short_name || name.split_once('.') == Some((&self.schema, &self.short_name))
     }
 
@@ -193,6 +182,10 @@ pub struct Schema {
     pub markers: String,
     /// The query for snapshots.
     pub snapshots: String,
+    /// The query for the number of events whose tags may have another separator, and an example. It has no row if there are none.
+    pub doubtful_tags: Option<String>,
+    /// The tables that resemble persistence data, and are not copied.
+    pub others: Vec<Other>,
 }
 
 impl Schema {
@@ -201,95 +194,54 @@ impl Schema {
     /// # Errors
     /// If there is no known layout, or `names` leaves a choice.
     pub fn find(all: &[Table], names: &TableNames) -> Result<Self, ExitError> {
-        let layout_of = |table| Layout::ALL.into_iter().find(|layout| layout.fits(Role::Journal, table));
-        let journals = Vec::from_iter(all.iter().filter(|table| layout_of(table).is_some()));
-        let named = journals.iter().copied().filter(|table| names.journal_table.as_ref().is_none_or(|name| table.is_named(name)));
-        let Some(journal) = at_most_one(named.collect(), Role::Journal)? else {
-            let what =
-                names.journal_table.as_ref().map_or("no table of this database".to_owned(), |name| format!("no table {name:?}"));
-            return Err(ExitError::input(format!(
-                "{what} has the columns of a journal of the JDBC, R2DBC or Akka.Persistence.Sql plugins; check the database's name, \
-                 and convert a legacy JDBC journal with that plugin's migrator first"
-            )));
-        };
-        let layout = layout_of(journal).expect("it is a journal");
-        let finder = Finder { all, journals, journal, layout };
-        let one = |role, name: &Option<String>| finder.find(role, name.as_slice()).map(|tables| tables.first().copied());
-        let (tags, snapshots) = (one(Role::Tags, &names.tag_table)?, one(Role::Snapshots, &names.snapshot_table)?);
-        let (metadata, states) = (one(Role::Metadata, &names.metadata_table)?, finder.find(Role::States, &names.state_table)?);
-        let events = events(layout, journal, tags)?;
-        let none = format!("SELECT * FROM ({events}) e WHERE false");
-        let state_queries = states.iter().map(|table| self::states(layout, table)).collect::<Result<Vec<_>, _>>()?;
-        let markers = match metadata {
-            Some(table) if table.has("sequence_nr") => {
-                format!("SELECT persistence_id::text AS id, sequence_nr AS number FROM {}", table.name)
-            }
-            Some(table) => format!("SELECT persistence_id::text AS id, sequence_number AS number FROM {}", table.name),
-            None if layout == Layout::R2dbc => {
-                format!("SELECT persistence_id::text AS id, seq_nr AS number FROM {} WHERE deleted", journal.name)
-            }
-            None => none.clone(),
-        };
+        let chosen = Chosen::among(all, names)?;
+        let (layout, separator) = (chosen.layout, names.tag_separator.as_deref());
+        let events = union(&chosen.journal, |table| events(layout, table, chosen.tags, separator))?.expect("there is a journal");
+        let none = || format!("SELECT * FROM ({events}) e WHERE false");
+        let marked = if layout == Layout::R2dbc { &chosen.journal } else { chosen.metadata.as_slice() };
         Ok(Self {
             layout,
-            tables: [Some(journal), tags, snapshots, metadata].into_iter().flatten().chain(states).cloned().collect(),
-            snapshots: snapshots.map_or_else(|| Ok(none.clone()), |table| self::snapshots(layout, table))?,
-            states: if state_queries.is_empty() { none } else { state_queries.join(" UNION ALL ") },
+            tables: chosen.tables().into_iter().cloned().collect(),
+            markers: union(marked, |table| Ok(markers(table)))?.unwrap_or_else(none),
+            snapshots: union(&chosen.snapshots, snapshots)?.unwrap_or_else(none),
+            states: union(&chosen.states, |table| states(layout, table))?.unwrap_or_else(none),
+            doubtful_tags: (layout != Layout::R2dbc && chosen.journal[0].has("tags"))
+                .then(|| doubtful_tags(chosen.journal[0], separator)),
+            others: chosen.others,
             events,
-            markers,
         })
     }
 }
 
-/// Finds the tables that belong to a journal.
-struct Finder<'a> {
-    all: &'a [Table],
-    journals: Vec<&'a Table>,
-    journal: &'a Table,
-    layout: Layout,
+fn union(tables: &[&Table], query: impl Fn(&Table) -> Result<String, ExitError>) -> Result<Option<String>, ExitError> {
+    let queries = tables.iter().map(|table| query(table)).collect::<Result<Vec<_>, _>>()?;
+    Ok((!queries.is_empty()).then(|| queries.join(" UNION ALL ")))
 }
 
-impl<'a> Finder<'a> {
-    fn find(&self, role: Role, names: &[String]) -> Result<Vec<&'a Table>, ExitError> {
-        let (flag, journal) = (role.flag(), &self.journal.name);
-        let fitting = || self.all.iter().filter(|table| self.layout.fits(role, table));
-        if !names.is_empty() {
-            let named = |name: &String| {
-                at_most_one(fitting().filter(|table| table.is_named(name)).collect(), role)?
-                    .ok_or_else(|| ExitError::input(format!("{flag}: no table {name:?} has the columns that go with {journal}")))
-            };
-            return names.iter().filter(|name| *name != "none").map(named).collect();
-        }
-        let is_near = |table: &&Table| self.journals.len() == 1 || table.is_beside(self.journal);
-        let found = Vec::from_iter(fitting().filter(is_near));
-        if let Some(table) = found.first()
-            && self.journals.iter().filter(|other| other.is_beside(self.journal)).count() > 1
-        {
-            let message =
-                format!("{} may belong to another journal than {journal}; pass {flag} NAME, or {flag} none", table.name);
-            return Err(ExitError::input(message));
-        }
-        let has_usual_name = |table: &&Table| self.layout.table(role).is_some_and(|(usual, _)| table.short_name == usual);
-        if found.is_empty()
-            && let Some(table) = self.all.iter().filter(is_near).filter(has_usual_name).find(|table| table.has("persistence_id"))
-        {
-            let message =
-                format!("{} has unknown columns; convert it to the layout of {journal}, or pass {flag} none", table.name);
-            return Err(ExitError::input(message));
-        }
-        Ok(Vec::from_iter(at_most_one(found, role)?))
-    }
+/// Quotes text for SQL, whatever `standard_conforming_strings` is.
+fn literal(text: &str) -> String {
+    format!("E'{}'", text.replace('\\', r"\\").replace('\'', "''"))
 }
 
-fn at_most_one(tables: Vec<&Table>, role: Role) -> Result<Option<&Table>, ExitError> {
-    if tables.len() > 1 {
-        let names = Vec::from_iter(tables.iter().map(|table| &*table.name)).join(", ");
-        return Err(ExitError::input(format!("several tables fit: {names}; choose with {} SCHEMA.NAME", role.flag())));
-    }
-    Ok(tables.first().copied())
+fn doubtful_tags(journal: &Table, separator: Option<&str>) -> String {
+    let is_doubtful = match separator {
+        None => format!("tags::text !~ '{PLAIN_TAGS}'"),
+        // Another character encloses the list.
+        Some(separator) => {
+            format!("strpos(tags::text, {}) = 0 AND tags::text ~ {}", literal(separator), literal(r"^([[:punct:]]).+\1$"))
+        }
+    };
+    format!("SELECT count(*), min(tags::text) FROM {} WHERE {is_doubtful} HAVING count(*) > 0", journal.name)
 }
 
-fn events(layout: Layout, table: &Table, tag_table: Option<&Table>) -> Result<String, ExitError> {
+/// `table` is the journal of R2DBC, or the metadata of Akka.NET.
+fn markers(table: &Table) -> String {
+    let number = ["seq_nr", "sequence_nr"].into_iter().find(|column| table.has(column)).unwrap_or("sequence_number");
+    let filter = if table.has("deleted") { " WHERE deleted" } else { "" };
+    format!("SELECT persistence_id::text AS id, {number} AS number FROM {}{filter}", table.name)
+}
+
+fn events(layout: Layout, table: &Table, tag_table: Option<&Table>, separator: Option<&str>) -> Result<String, ExitError> {
     let (mut tags, mut joins) = (vec!["'{}'::text[]".to_owned()], String::new());
     // A join, because a tag table may lack an index for one of its keys. A converted JDBC table has rows with either key.
     let keys: [(&str, &str, &str); 3] = [
@@ -306,7 +258,8 @@ fn events(layout: Layout, table: &Table, tag_table: Option<&Table>) -> Result<St
         }
     }
     if table.has("tags") {
-        tags.push(if layout == Layout::R2dbc { "tags::text[]" } else { SEPARATED_TAGS }.to_owned());
+        let separated = format!("string_to_array(tags::text, {})", literal(separator.unwrap_or(";")));
+        tags.push(if layout == Layout::R2dbc { "tags::text[]".to_owned() } else { separated });
     }
     let jvm = |number: &str, key: &str, time: &str| {
         Ok(format!(
@@ -331,7 +284,7 @@ fn events(layout: Layout, table: &Table, tag_table: Option<&Table>) -> Result<St
         Layout::AkkaNetPostgresql => dotnet(["sequence_nr", "is_deleted", "created_at", "serializer_id", "payload"]),
     };
     // The deleted rows of R2DBC are markers without an event.
-    let filter = if layout == Layout::R2dbc { " WHERE NOT deleted" } else { "" };
+    let filter = if layout == Layout::R2dbc { " WHERE deleted IS NOT TRUE" } else { "" };
     Ok(format!(
         "SELECT persistence_id::text AS id, {}, {} AS tags FROM {}{joins}{filter}",
         columns?,
@@ -367,7 +320,8 @@ pub const STATE: &str = "cairn.state";
 /// The adapter manifest of its deletion.
 pub const STATE_DELETED: &str = "cairn.state.deleted";
 
-fn snapshots(layout: Layout, table: &Table) -> Result<String, ExitError> {
+fn snapshots(table: &Table) -> Result<String, ExitError> {
+    let layout = Layout::of(Role::Snapshots, table).expect("it was chosen by its columns");
     let [number, created, serializer, manifest, payload] = match layout {
         Layout::Jdbc => ["sequence_number", "created", "snapshot_ser_id", "snapshot_ser_manifest", "snapshot_payload"],
         Layout::R2dbc => ["seq_nr", "write_timestamp", "ser_id", "ser_manifest", "snapshot"],

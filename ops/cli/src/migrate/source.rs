@@ -4,55 +4,21 @@ use std::time::Duration;
 
 use anyhow::Context;
 use cairn_machine::WriterId;
-use sqlx::postgres::{PgConnectOptions, PgSslMode};
-use sqlx::{AssertSqlSafe, ConnectOptions, PgConnection, raw_sql};
+use sqlx::{AssertSqlSafe, PgConnection, raw_sql};
 use tokio::time::{sleep, timeout};
-use url::Url;
 
-use super::schema::{Layout, Schema, Table, TableNames};
+use super::connection::Database;
+use super::schema::{Layout, Schema, Table};
+use super::tables::TableNames;
 use crate::exit::{Exit, ExitError};
 
 /// The start of every migration's writer id.
 pub const WRITER_PREFIX: &str = "cairn-migrate-";
-/// The library ignores unknown parameters, so a misspelled one could turn off TLS.
-const PARAMETERS: &[&str] = &[
-    "sslmode",
-    "sslrootcert",
-    "sslcert",
-    "sslkey",
-    "host",
-    "hostaddr",
-    "port",
-    "dbname",
-    "user",
-    "password",
-    "application_name",
-    "options",
-];
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Without `row_security`, a policy would hide rows silently.
 const SETTINGS: &str =
     "SET LOCAL statement_timeout = 0; SET LOCAL idle_in_transaction_session_timeout = 0; SET LOCAL row_security = off";
 const BEGIN: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
-
-/// Parses a connection URL. The error does not quote it, because it may have a password.
-///
-/// # Errors
-/// If it is invalid.
-pub fn parse_url(text: &str) -> Result<PgConnectOptions, ExitError> {
-    let invalid = |why: &str| ExitError::input(format!("the URL {why}; write postgres://USER@HOST:PORT/DATABASE?sslmode=MODE"));
-    let url = Url::parse(text).map_err(|error| invalid(&format!("is invalid ({error})")))?;
-    if !matches!(url.scheme(), "postgres" | "postgresql") {
-        return Err(invalid("does not start with postgres://"));
-    }
-    if url.query_pairs().any(|(name, _)| !PARAMETERS.contains(&&*name)) {
-        return Err(ExitError::input(format!("the URL has an unknown parameter; use only {}", PARAMETERS.join(", "))));
-    }
-    if let Ok(mode) = std::env::var("PGSSLMODE") {
-        mode.parse::<PgSslMode>().map_err(|error| ExitError::input(format!("PGSSLMODE: {error}")))?;
-    }
-    PgConnectOptions::from_url(&url).map_err(|error| invalid(&format!("is invalid ({error})")))
-}
 
 /// The last key of events and of durable states that a run copies.
 #[derive(Clone, Copy, Debug)]
@@ -73,7 +39,7 @@ pub struct Source {
     pub writer: WriterId,
     /// Up to where its order is final.
     pub point: Point,
-    options: PgConnectOptions,
+    database: Database,
     deadline: Duration,
     snapshot: String,
     /// Its transaction keeps the snapshot valid.
@@ -85,8 +51,8 @@ impl Source {
     ///
     /// # Errors
     /// If any of these fails.
-    pub async fn open(options: PgConnectOptions, names: &TableNames, deadline: Duration) -> anyhow::Result<Self> {
-        let mut connection = connect(&options, deadline).await?;
+    pub async fn open(database: Database, names: &TableNames, deadline: Duration) -> anyhow::Result<Self> {
+        let mut connection = database.connect_first(deadline).await?;
         let identity = "SELECT system_identifier || '/' || current_database(), pg_is_in_recovery() FROM pg_control_system()";
         let (mut identity, is_standby): (String, bool) = sqlx::query_as(identity).fetch_one(&mut connection).await?;
         if is_standby {
@@ -99,7 +65,7 @@ impl Source {
         let point = find_point(&mut connection, &schema, deadline).await?;
         raw_sql(AssertSqlSafe(format!("{BEGIN}; {SETTINGS}"))).execute(&mut connection).await?;
         let snapshot = sqlx::query_scalar("SELECT quote_literal(pg_export_snapshot())").fetch_one(&mut connection).await?;
-        Ok(Self { schema, tables, writer, point, options, deadline, snapshot, _exporter: connection })
+        Ok(Self { schema, tables, writer, point, database, deadline, snapshot, _exporter: connection })
     }
 
     /// Opens a connection that sees the same moment as all others. Each can stream one query at a time.
@@ -107,31 +73,11 @@ impl Source {
     /// # Errors
     /// If connecting fails.
     pub async fn reader(&self) -> anyhow::Result<PgConnection> {
-        let mut connection = connect(&self.options, self.deadline).await?;
+        let mut connection = self.database.connect(self.deadline).await?;
         let begin = format!("{BEGIN}; SET TRANSACTION SNAPSHOT {}; {SETTINGS}", self.snapshot);
         raw_sql(AssertSqlSafe(begin)).execute(&mut connection).await?;
         Ok(connection)
     }
-}
-
-async fn connect(options: &PgConnectOptions, deadline: Duration) -> anyhow::Result<PgConnection> {
-    let connected =
-        timeout(deadline, options.connect()).await.unwrap_or_else(|_| Err(std::io::Error::other("no response").into()));
-    connected.map_err(explain).with_context(|| format!("connect to {}:{}", options.get_host(), options.get_port()))
-}
-
-/// Gives a database error its exit code. A broken pipe would otherwise count as closed output, which is a success.
-pub fn explain(error: sqlx::Error) -> ExitError {
-    let (exit, message) = match error {
-        // Lost connections, exhausted resources and shutdowns.
-        sqlx::Error::Database(error) if error.code().is_some_and(|code| matches!(code.get(..2), Some("08" | "53" | "57"))) => {
-            (Exit::Unavailable, error.message().to_owned())
-        }
-        sqlx::Error::Database(error) => (Exit::Input, error.message().to_owned()),
-        sqlx::Error::Io(error) if error.kind() != std::io::ErrorKind::InvalidData => (Exit::Unavailable, error.to_string()),
-        other => (Exit::Input, other.to_string()),
-    };
-    ExitError::new(exit, format!("PostgreSQL: {message}"))
 }
 
 /// A row takes its number from a sequence while its table is locked, but its time from the start of its transaction.
@@ -167,18 +113,4 @@ async fn find_point(connection: &mut PgConnection, schema: &Schema, deadline: Du
         awaited[0].1.map_or("a prepared transaction".to_owned(), |pid| format!("the transaction of PostgreSQL process {pid}"));
     Err(ExitError::new(Exit::Unavailable, format!("{holder} is still open and may add events; end it, or raise --deadline"))
         .into())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::ErrorKind;
-
-    use super::*;
-
-    #[test]
-    fn lost_connection_can_be_retried_and_a_bad_certificate_cannot() {
-        let exits = [ErrorKind::BrokenPipe, ErrorKind::UnexpectedEof, ErrorKind::InvalidData]
-            .map(|kind| explain(sqlx::Error::Io(kind.into())).exit);
-        assert_eq!(exits, [Exit::Unavailable, Exit::Unavailable, Exit::Input]);
-    }
 }

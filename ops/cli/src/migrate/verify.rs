@@ -23,7 +23,7 @@ pub(super) struct Verified {
 }
 
 /// Prints the first difference of each journal.
-pub(super) async fn verify(run: &Run<'_>, journals: &mut Journals, bar: &ProgressBar) -> anyhow::Result<Verified> {
+pub(super) async fn verify(run: &Run<'_>, journals: &mut Journals<'_>, bar: &ProgressBar) -> anyhow::Result<Verified> {
     let (mut reader, mut different) = (run.source.reader().await?, HashSet::new());
     let mut report = |id: &PersistenceId, what: &str| {
         if different.insert(key_of(id)) {

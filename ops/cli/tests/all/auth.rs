@@ -21,11 +21,11 @@ fn token_goes_only_into_a_new_private_file() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let run = |line| run_in(dir.path(), &[("CAIRN_TOKEN_FILE", "unrelated")], line);
     let read = |name| fs::read_to_string(dir.path().join(name)).expect("the file exists").trim().to_owned();
-    let made = run("auth token app --token-file app --write order| --read= --role admin,monitor");
+    let made = run("auth token app --token-file app --write order| --read= --import old| --role admin,monitor");
     let (token, hash) = (read("app"), cairn_node::internals::token_hash(read("app")));
     assert!(token.len() == 70 && !format!("{made:?}").contains(&token), "{made:?}");
     let entry = format!(
-        "\n[principals.app]\ntokens = [\"{hash}\"]\nread = [\"\"]\nwrite = [\"order|\"]\nroles = [\"admin\", \"monitor\"]\n"
+        "\n[principals.app]\ntokens = [\"{hash}\"]\nread = [\"\"]\nwrite = [\"order|\"]\nimport = [\"old|\"]\nroles = [\"admin\", \"monitor\"]\n"
     );
     assert_eq!(made.ok(), entry);
     assert_eq!(dir.path().join("app").metadata().expect("it exists").permissions().mode() & 0o777, 0o600);

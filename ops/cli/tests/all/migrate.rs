@@ -9,21 +9,21 @@ use tempfile::TempDir;
 
 use crate::support::{Cluster, Process, RunResult, run, skip};
 
-const JDBC: &str = include_str!("../data/jdbc.sql");
-const R2DBC: &str = include_str!("../data/r2dbc.sql");
-const AKKA_NET_DEFAULT: &str = include_str!("../data/akka-net-default.sql");
-const AKKA_NET_POSTGRESQL: &str = include_str!("../data/akka-net-postgresql.sql");
+pub const JDBC: &str = include_str!("../data/jdbc.sql");
+pub const R2DBC: &str = include_str!("../data/r2dbc.sql");
+pub const AKKA_NET_DEFAULT: &str = include_str!("../data/akka-net-default.sql");
+pub const AKKA_NET_POSTGRESQL: &str = include_str!("../data/akka-net-postgresql.sql");
 
 /// A database on a Unix socket, and an empty cluster.
-struct Sides {
-    cluster: Cluster,
-    programs: PathBuf,
-    url: String,
-    dir: TempDir,
+pub struct Sides {
+    pub cluster: Cluster,
+    pub programs: PathBuf,
+    pub url: String,
+    pub dir: TempDir,
 }
 
 impl Sides {
-    fn start(schema: &str, shards: &str) -> Option<Self> {
+    pub fn start(schema: &str, shards: &str) -> Option<Self> {
         let debian =
             std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten().map(|version| version.path().join("bin"));
         let path = std::env::var_os("PATH").unwrap_or_default();
@@ -45,7 +45,7 @@ impl Sides {
     }
 
     /// PostgreSQL refuses to run as root.
-    fn server(&self, program: &str, arguments: &[&str]) -> RunResult {
+    pub fn server(&self, program: &str, arguments: &[&str]) -> RunResult {
         let mut command = Command::new(if rustix::process::geteuid().is_root() { "runuser" } else { "env" });
         if rustix::process::geteuid().is_root() {
             command.args(["-u", "postgres", "--"]);
@@ -54,43 +54,47 @@ impl Sides {
         command.output().expect("it runs").into()
     }
 
-    fn psql(&self) -> Command {
+    pub fn psql(&self) -> Command {
         let mut psql = Command::new(self.programs.join("psql"));
         psql.args(["-X", "-q", "-At", "-v", "ON_ERROR_STOP=1", &self.url]).env("PGCLIENTENCODING", "UTF8");
         psql
     }
 
-    fn sql(&self, script: &str) -> String {
+    pub fn sql(&self, script: &str) -> String {
         let file = self.dir.path().join("script.sql");
         std::fs::write(&file, script).expect("is written");
         RunResult::from(self.psql().arg("-f").arg(file).output().expect("it runs")).ok().trim().to_owned()
     }
 
+    pub fn replace_tables(&self, script: &str) {
+        self.sql(&format!("SET client_min_messages = warning; DROP SCHEMA public CASCADE; CREATE SCHEMA public; {script}"));
+    }
+
     /// Adds JDBC events, given as `id/number`.
-    fn insert(&self, events: &str) {
+    pub fn insert(&self, events: &str) {
         let rows = Vec::from_iter(events.split(' ').map(|event| format!("('{})", event.replace('/', "',"))));
         self.sql(&format!("INSERT INTO event_journal (persistence_id, sequence_number) VALUES {}", rows.join(",")));
     }
 
-    fn migrate(&self, more: &[&str]) -> RunResult {
+    pub fn migrate(&self, more: &[&str]) -> RunResult {
         self.cluster.run(&[&["-o", "json", "migrate", "postgres", &self.url], more].concat())
     }
 
-    fn offsets(&self, more: &[&str]) -> RunResult {
+    pub fn offsets(&self, more: &[&str]) -> RunResult {
         self.cluster.run(&[&["migrate", "offsets", &self.url], more].concat())
     }
 
-    fn lines(&self, arguments: &[&str]) -> Vec<Value> {
+    pub fn lines(&self, arguments: &[&str]) -> Vec<Value> {
         self.cluster.run(arguments).ok().lines().map(|line| serde_json::from_str(line).expect("a line is JSON")).collect()
     }
 
     /// The result of a query, as `id/number`.
-    fn query(&self, more: &[&str]) -> String {
+    pub fn query(&self, more: &[&str]) -> String {
         let name = |event: &Value| format!("{}/{}", event["persistence_id"].as_str().expect("an id"), event["sequence_number"]);
         Vec::from_iter(self.lines(&[&["-o", "json", "journal", "query"], more].concat()).iter().map(name)).join(" ")
     }
 
-    fn next_number(&self, id: &str) -> Value {
+    pub fn next_number(&self, id: &str) -> Value {
         self.cluster.run(&["-o", "json", "journal", "append", id, "x"]).json()["last"].clone()
     }
 }
@@ -102,14 +106,14 @@ impl Drop for Sides {
 }
 
 #[track_caller]
-fn assert_has(found: &Value, expected: &Value) {
+pub fn assert_has(found: &Value, expected: &Value) {
     for (name, value) in expected.as_object().expect("an object") {
         assert_eq!(&found[name], value, "{name} in {found}");
     }
 }
 
 #[track_caller]
-fn assert_fails(result: &RunResult, code: i32, text: &str) {
+pub fn assert_fails(result: &RunResult, code: i32, text: &str) {
     assert!(result.code == code && result.err.contains(text), "expected {code} and {text:?}: {result:?}");
 }
 
@@ -119,8 +123,7 @@ fn both_layouts_of_akka_net_are_copied_whole() {
         (AKKA_NET_DEFAULT, "akka-net-default", "2027-01-05T14:03:55.418642Z", "bfd7ffdbd95a47f986f91dc81c3bb0d5"),
         (AKKA_NET_POSTGRESQL, "akka-net-postgresql", "2027-01-05T14:04:08.120521Z", ""),
     ];
-    let with_commas = AKKA_NET_POSTGRESQL.replace(";größe;carts;", ",größe,carts,");
-    for (dump, layout, stored, writer) in [layouts[0], (&with_commas, layouts[1].1, layouts[1].2, layouts[1].3)] {
+    for (dump, layout, stored, writer) in layouts {
         let Some(sides) = Sides::start(dump, "1") else { return };
         assert_has(
             &sides.migrate(&[]).json(),
@@ -354,13 +357,13 @@ fn changed_rows_other_sources_and_used_clusters_are_refused() {
     sides.sql(&format!("CREATE SCHEMA other; SET search_path = other; {JDBC}"));
     assert_fails(&sides.migrate(&[]), 3, "several tables fit: other.event_journal, public.event_journal");
     // An empty source must not look like one whose journals were deleted.
-    sides.migrate(&["--journal-table", "other.event_journal"]).ok();
+    sides.migrate(&["--leave-out", "public.*"]).ok();
     sides.sql("INSERT INTO other.event_journal (persistence_id, sequence_number) VALUES ('c', 2)");
-    assert_fails(&sides.migrate(&["--journal-table", "other.event_journal"]), 4, "from another database");
+    assert_fails(&sides.migrate(&["--leave-out", "public.*"]), 4, "from another database");
     assert_eq!(sides.cluster.run(&["journal", "export"]).ok(), before);
     sides.insert("a/2");
     sides.next_number("z");
-    assert_fails(&sides.migrate(&["--journal-table", "public.event_journal"]), 4, "\"z\" was used by an application");
+    assert_fails(&sides.migrate(&["--leave-out", "other.*"]), 4, "\"z\" was used by an application");
     assert_eq!(sides.query(&["--prefix", "a"]), "a/1");
 }
 
@@ -374,7 +377,13 @@ fn what_cannot_be_copied_is_refused_with_its_cause() {
                 .to_owned(),
             "legacy",
         ),
-        (format!("{JDBC} ALTER TABLE snapshot RENAME snapshot_payload TO snapshot"), "public.snapshot has unknown columns"),
+        (format!("{JDBC} {event} ('a', 0, false, 1)"), "a sequence number below 1"),
+        (
+            format!(
+                "{JDBC} ALTER TABLE event_journal DROP CONSTRAINT event_journal_pkey; {event} ('a', 1, false, 1), ('a', 1, false, 1)"
+            ),
+            "several rows have sequence number 1",
+        ),
         (format!("{JDBC} {event} ('a', 1, false, 1), ('a', 2, true, 1)"), "deleted after one that is not"),
         (format!("{JDBC} {event} ('a', 1, false, 9e13)"), "event 1 of \"a\": original time: it is in the future"),
         (
@@ -385,7 +394,7 @@ fn what_cannot_be_copied_is_refused_with_its_cause() {
         (format!("{AKKA_NET_POSTGRESQL} ALTER TABLE event_journal ALTER payload TYPE jsonb USING '1'"), "payload has type jsonb"),
     ];
     for (script, message) in cases {
-        sides.sql(&format!("SET client_min_messages = warning; DROP SCHEMA public CASCADE; CREATE SCHEMA public; {script}"));
+        sides.replace_tables(&script);
         assert_fails(&sides.migrate(&[]), 3, message);
     }
     assert_eq!(sides.cluster.run(&["journal", "export"]).ok(), "");
