@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::{Count, Freshness, v1};
-use cairn_machine::{SequenceNumber, StoredEvent, Timestamp};
+use cairn_machine::{SequenceNumber, Skipped, StoredEvent, Timestamp};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 
@@ -83,6 +83,13 @@ impl ReadRequest {
     /// Selects only the events at or before this time.
     pub fn until(mut self, time: Timestamp) -> Self {
         self.read.times.until = time;
+        self
+    }
+
+    /// Includes skipped events, and sets [`StoredEvent::repair`]. Their content needs the `admin` grant. Nodes before version 0.4
+    /// ignore this.
+    pub fn include_skipped(mut self) -> Self {
+        self.read.skipped = Skipped::Included;
         self
     }
 

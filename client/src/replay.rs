@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_api::{Freshness, v1};
-use cairn_machine::{SequenceNumber, StoredEvent};
+use cairn_machine::{SequenceNumber, Skipped, StoredEvent};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 
@@ -76,7 +76,14 @@ impl Journal {
     /// Prepares a replay of the events in a range of sequence numbers, in order. Use `replay(..)` for all events.
     pub fn replay(&self, numbers: impl RangeBounds<u64>) -> ReplayRequest {
         let (from, to) = bounds(&numbers);
-        ReplayRequest { journal: self.clone(), from, to, max: SequenceNumber::MAX.0, include_deleted: false }
+        ReplayRequest {
+            journal: self.clone(),
+            from,
+            to,
+            max: SequenceNumber::MAX.0,
+            include_deleted: false,
+            skipped: Skipped::Omitted,
+        }
     }
 }
 
@@ -89,12 +96,20 @@ pub struct ReplayRequest {
     to: SequenceNumber,
     max: u64,
     include_deleted: bool,
+    skipped: Skipped,
 }
 
 impl ReplayRequest {
     /// Limits the number of events. The limit may end the replay in the middle of an atomic write.
     pub fn max(mut self, events: u64) -> Self {
         self.max = events.min(SequenceNumber::MAX.0);
+        self
+    }
+
+    /// Includes skipped events, and sets [`StoredEvent::repair`]. Their content needs the `admin` grant. Nodes before version 0.4
+    /// ignore this.
+    pub fn include_skipped(mut self) -> Self {
+        self.skipped = Skipped::Included;
         self
     }
 
@@ -228,6 +243,7 @@ impl Cursor for ReplayCursor {
             to: self.last(),
             max: self.request.max,
             include_deleted: self.request.include_deleted,
+            skipped: self.request.skipped,
             freshness: self.freshness(),
             whole_writes: true,
         };

@@ -88,6 +88,13 @@ impl SubscribeRequest {
         self
     }
 
+    /// Includes skipped events, and sets [`StoredEvent::repair`]. Their content needs the `admin` grant. Nodes before version 0.4
+    /// ignore this.
+    pub fn include_skipped(mut self) -> Self {
+        self.request.include_skipped = true;
+        self
+    }
+
     /// Includes logically deleted events, with [`StoredEvent::deleted`] set.
     pub fn include_deleted(mut self) -> Self {
         self.request.include_deleted = true;

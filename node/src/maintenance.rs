@@ -11,7 +11,7 @@ mod usage;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_api::v1::{self, Failure};
-use cairn_machine::{JournalSummary, SequenceNumber};
+use cairn_machine::{JournalSummary, SequenceNumber, Skipped};
 use cairn_storage::store::Replay;
 use futures::future::try_join_all;
 use tokio::time::Instant;
@@ -53,7 +53,7 @@ fn stored_events(journal: &JournalSummary, from: SequenceNumber) -> Replay {
         events_max: PAGE_EVENTS,
         bytes_max: PAGE_BYTES,
         include_deleted: true,
-        include_skipped: true,
+        skipped: Skipped::Included,
         ..Replay::ALL
     }
 }

@@ -178,6 +178,7 @@ fn replaying(criterion: &mut Criterion) {
             writer: writer(),
             write_first: event.sequence_number,
             deleted: false,
+            repair: cairn_machine::RepairMarks::default(),
             event,
         });
         let stored: Vec<StoredEvent> = stored.collect();

@@ -3,7 +3,7 @@
 
 use cairn_machine::limits::{LIST_LIMIT_MAX, PERSISTENCE_ID_BYTES_MAX, TAG_BYTES_MAX};
 use cairn_machine::{
-    Beginning, Criteria, Head, Invalid, PersistenceId, Position, SLICES, SaveNumber, SequenceNumber, ShardId, Timestamp,
+    Beginning, Criteria, Head, Invalid, PersistenceId, Position, SLICES, SaveNumber, SequenceNumber, ShardId, Skipped, Timestamp,
     WriterEpoch, WriterId, check_size,
 };
 
@@ -141,6 +141,8 @@ pub struct Replay {
     pub max: u64,
     /// Whether to also return logically deleted events.
     pub include_deleted: bool,
+    /// Whether to also return skipped events. A decoded request withholds their content, until the server has checked the caller.
+    pub skipped: Skipped,
     /// The consistency level.
     pub freshness: Freshness,
     /// Whether the response may contain raw writes (atomic writes in their stored encoding) instead of individual events.
@@ -157,6 +159,7 @@ impl TryFrom<v1::ReplayRequest> for Replay {
             to: sequence_number("to", wire.to)?,
             max: unsigned("max", wire.max)?,
             include_deleted: wire.include_deleted,
+            skipped: Skipped::new(wire.include_skipped, false),
             freshness: wire.freshness.try_into()?,
             whole_writes: wire.whole_writes,
         })
@@ -171,6 +174,7 @@ impl From<Replay> for v1::ReplayRequest {
             to: replay.to.to_wire(),
             max: signed(replay.max),
             include_deleted: replay.include_deleted,
+            include_skipped: replay.skipped.is_requested(),
             freshness: Some(replay.freshness.into()),
             whole_writes: replay.whole_writes,
         }

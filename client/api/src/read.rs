@@ -1,6 +1,6 @@
 //! The request of `Streams.Read` and its wire conversions.
 
-use cairn_machine::{Invalid, PersistenceId, SequenceNumber, TimeRange, Timestamp};
+use cairn_machine::{Invalid, PersistenceId, SequenceNumber, Skipped, TimeRange, Timestamp};
 
 use crate::event::persistence_id;
 use crate::journal::Freshness;
@@ -46,6 +46,8 @@ pub struct Read {
     pub count: Count,
     /// Whether to also return logically deleted events.
     pub include_deleted: bool,
+    /// Whether to also return skipped events. A decoded request withholds their content, until the server has checked the caller.
+    pub skipped: Skipped,
     /// The consistency level.
     pub freshness: Freshness,
     /// The times of the events.
@@ -64,6 +66,7 @@ impl Read {
             backward: false,
             count: Count::All,
             include_deleted: false,
+            skipped: Skipped::Omitted,
             freshness: Freshness::Strong,
             times: TimeRange::ALL,
         }
@@ -85,6 +88,7 @@ impl TryFrom<v1::ReadRequest> for Read {
                 Some(read_request::Count::Last(events)) => Count::Last(unsigned("last", events)?),
             },
             include_deleted: wire.include_deleted,
+            skipped: Skipped::new(wire.include_skipped, false),
             freshness: wire.freshness.try_into()?,
             times: TimeRange::between(wire.since_micros.map(Timestamp), wire.until_micros.map(Timestamp)),
         })
@@ -104,6 +108,7 @@ impl From<Read> for v1::ReadRequest {
                 Count::Last(events) => Some(read_request::Count::Last(signed(events))),
             },
             include_deleted: read.include_deleted,
+            include_skipped: read.skipped.is_requested(),
             freshness: Some(read.freshness.into()),
             since_micros: Some(read.times.since.0),
             until_micros: Some(read.times.until.0),

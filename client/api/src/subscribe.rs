@@ -9,7 +9,7 @@ use std::ops::Range;
 use bytes::BytesMut;
 use cairn_machine::limits::{PERSISTENCE_ID_BYTES_MAX, TAG_BYTES_MAX};
 use cairn_machine::{
-    Invalid, OffsetFilter, PersistenceId, Position, SLICES, ShardId, StoredEvent, TimeRange, Timestamp, check_size,
+    Invalid, OffsetFilter, PersistenceId, Position, SLICES, ShardId, Skipped, StoredEvent, TimeRange, Timestamp, check_size,
 };
 use uuid::Uuid;
 
@@ -35,6 +35,8 @@ pub struct Subscribe {
     pub times: TimeRange,
     /// Also returns logically deleted events.
     pub include_deleted: bool,
+    /// Whether to also return skipped events. A decoded request withholds their content, until the server has checked the caller.
+    pub skipped: Skipped,
 }
 
 impl Subscribe {
@@ -69,6 +71,7 @@ impl TryFrom<v1::SubscribeRequest> for Subscribe {
             prefix: wire.persistence_id_prefix,
             times: TimeRange::between(wire.since_micros.map(Timestamp), wire.until_micros.map(Timestamp)),
             include_deleted: wire.include_deleted,
+            skipped: Skipped::new(wire.include_skipped, false),
         })
     }
 }

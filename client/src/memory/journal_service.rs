@@ -11,7 +11,9 @@ use cairn_api::{
     FOLLOW_PROGRESS_INTERVAL, Follow, FollowShard, Freshness, HighestReply, List, Listing, ReadHighest, Recover, Replay,
     SnapshotInfo, reply,
 };
-use cairn_machine::{Claim, Command, DeleteTo, Invalid, MemoryStore, PersistenceId, Reply, SequenceNumber, ShardId, Write};
+use cairn_machine::{
+    Claim, Command, DeleteTo, Invalid, MemoryStore, PersistenceId, Reply, SequenceNumber, ShardId, Skipped, Write,
+};
 use futures::{Stream, StreamExt};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -269,6 +271,7 @@ impl JournalService {
             to: recover.to,
             max: recover.max,
             include_deleted: false,
+            skipped: Skipped::Omitted,
             freshness: Freshness::Strong,
             whole_writes: recover.whole_writes,
         };
@@ -398,12 +401,13 @@ impl Replaying {
     }
 
     fn read(&mut self) -> Result<v1::ReplayResponse, Status> {
-        let Replay { persistence_id, from, to, max, include_deleted, .. } = &self.replay;
+        let Replay { persistence_id, from, to, max, include_deleted, skipped, .. } = &self.replay;
+        let skipped = Skipped::new(skipped.is_requested(), true);
         let count = MESSAGE_EVENTS_MAX.min(usize::try_from(*max).unwrap_or(usize::MAX));
         let hidden_to = if *include_deleted { self.start_state.removed_to } else { self.start_state.deleted_to };
         let visible_from = SequenceNumber(hidden_to.0 + 1).max(*from);
         let events =
-            self.cluster.with_store(persistence_id, |store| store.replay_with_deleted(persistence_id, visible_from, *to, count));
+            self.cluster.with_store(persistence_id, |store| store.scan(persistence_id, visible_from, *to, count, skipped));
         // Check after the read, because a permanent deletion before it may have removed some of the events.
         let head = highest_of(&self.cluster, persistence_id);
         if head.removed_to > self.start_state.removed_to && count > 0 && visible_from <= head.removed_to.min(*to) {

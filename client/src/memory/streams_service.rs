@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cairn_api::v1::streams_server::Streams;
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_api::{Count, FollowShard, Freshness, HighestReply, Offset, Read, Subscribe, SubscribeCursor};
-use cairn_machine::{DecodeError, MemoryStore, PersistenceId, Position, StoredEvent, TimeRange};
+use cairn_machine::{DecodeError, MemoryStore, PersistenceId, Position, SequenceNumber, Skipped, StoredEvent, TimeRange};
 use tonic::{Request, Response, Status, Streaming};
 use uuid::Uuid;
 
@@ -73,9 +73,10 @@ impl Streams for StreamsService {
 fn select(store: &MemoryStore, read: &Read) -> Result<Vec<StoredEvent>, DecodeError> {
     let events_max = usize::try_from(read.count.events_max()).unwrap_or(usize::MAX);
     let takes_newest = read.backward || matches!(read.count, Count::Last(_));
-    let replay = if read.include_deleted { MemoryStore::replay_with_deleted } else { MemoryStore::replay };
+    let hidden_to = store.journal(&read.persistence_id).filter(|_| !read.include_deleted).map_or(0, |head| head.deleted_to.0);
+    let (min, skipped) = (read.min.max(SequenceNumber(hidden_to + 1)), Skipped::new(read.skipped.is_requested(), true));
     let reads_all = takes_newest || read.times != TimeRange::ALL;
-    let mut events = replay(store, &read.persistence_id, read.min, read.max, if reads_all { usize::MAX } else { events_max })?;
+    let mut events = store.scan(&read.persistence_id, min, read.max, if reads_all { usize::MAX } else { events_max }, skipped)?;
     events.retain(|stored| read.times.contains(stored.timestamp));
     if takes_newest {
         events.drain(..events.len().saturating_sub(events_max));
@@ -147,14 +148,15 @@ impl Subscriber {
     fn next_events(&mut self) -> Result<Option<v1::SubscribeResponse>, Status> {
         let mut idle_shards = 0;
         while idle_shards < self.shards {
-            let Subscribe { current, tag, slices, prefix, times, include_deleted, .. } = self.subscribe.clone();
+            let Subscribe { current, tag, slices, prefix, times, include_deleted, skipped, .. } = self.subscribe.clone();
+            let skipped = Skipped::new(skipped.is_requested(), true);
             let selects = |name: &PersistenceId, stored: &StoredEvent| {
                 (include_deleted || !stored.deleted) && times.contains(stored.timestamp) && name.as_str().starts_with(&prefix)
             };
             let (shard, after) = (self.cursor.shard(), self.cursor.position());
             let mut follow = FollowShard { shard, after, tag, slices, current, beginnings: false };
             let state_to = current.then(|| self.cursor.opened_at());
-            let page = self.cluster.with_shard(shard, |store| shard_page(store, &mut follow, selects, state_to))?;
+            let page = self.cluster.with_shard(shard, |store| shard_page(store, &mut follow, selects, skipped, state_to))?;
             let page = page.map_err(|error| corruption_status(&error))?;
             idle_shards = if page.is_none() { idle_shards + 1 } else { 0 };
             let (events, continues_at) = page.unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Builds the messages of in-memory subscriptions. Each message comes from one consistent view of the store.
 
 use cairn_api::{Follow, FollowShard, v1};
-use cairn_machine::{DecodeError, MemoryStore, PersistenceId, Position, SequenceNumber, Slice, StoredEvent, View};
+use cairn_machine::{DecodeError, MemoryStore, PersistenceId, Position, SequenceNumber, Skipped, Slice, StoredEvent, View};
 
 use super::responses::{MESSAGE_EVENTS_MAX, truncate_to_message};
 
@@ -31,7 +31,9 @@ pub(super) fn shard_events(
     follow: &mut FollowShard,
     state_to: Option<Position>,
 ) -> Result<Option<v1::FollowShardResponse>, DecodeError> {
-    let Some((events, continues_at)) = shard_page(store, follow, |_, stored| !stored.deleted, state_to)? else { return Ok(None) };
+    let Some((events, continues_at)) = shard_page(store, follow, |_, stored| !stored.deleted, Skipped::Omitted, state_to)? else {
+        return Ok(None);
+    };
     let mut page = v1::EncodedShardEvents::default();
     page.extend(events.iter().map(|(name, stored)| (name, stored)));
     Ok(Some(v1::FollowShardResponse { write_goes_on_at: continues_at.map(Position::to_wire), ..page.into() }))
@@ -45,9 +47,10 @@ pub(super) fn shard_page(
     store: &MemoryStore,
     follow: &mut FollowShard,
     selects: impl Fn(&PersistenceId, &StoredEvent) -> bool,
+    skipped: Skipped,
     state_to: Option<Position>,
 ) -> Result<Option<ShardPage>, DecodeError> {
-    let mut events = store.events_from_position(Position(follow.after.0 + 1), MESSAGE_EVENTS_MAX)?;
+    let mut events = store.scan_positions(Position(follow.after.0 + 1), MESSAGE_EVENTS_MAX, skipped)?;
     events.retain(|(_, stored)| state_to.is_none_or(|to| stored.position <= to));
     truncate_to_message(&mut events, |(_, stored)| stored);
     let Some(reached) = events.last().map(|(_, last)| last.position) else {

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use cairn_api::v1::{Applied, Failure, Retry};
-use cairn_machine::{Command, PersistenceId};
+use cairn_machine::{Command, PersistenceId, Skipped};
 use cairn_storage::StoreError;
 use cairn_storage::store::PositionsPage;
 use http::Uri;
@@ -136,6 +136,11 @@ impl Caller {
     pub(crate) fn grants(&self) -> Result<Grants<'_>, Failure> {
         let Some(call) = &self.0 else { return Ok(Grants(None)) };
         Ok(Grants(Some((call, call.principal().map_err(interrupted)?))))
+    }
+
+    /// What a read does with skipped events. Their content needs `admin`, as it does in `Maintenance.Inspect`.
+    pub(crate) fn skipped(&self, is_requested: bool) -> Skipped {
+        Skipped::new(is_requested, is_requested && self.grants().is_ok_and(|grants| grants.may_administer()))
     }
 
     /// Resolves once the policy no longer allows this call.

@@ -228,7 +228,8 @@ impl Journal<'_> {
     ) -> Result<impl Stream<Item = Result<v1::ReadResponse, Failure>> + Unpin, Failure> {
         let Browser { core, account, deadline, .. } = self.browser;
         let (persistence_id, freshness) = (self.id.as_str().to_owned(), Some(Freshness::Local.into()));
-        let read = Read::try_from(v1::ReadRequest { persistence_id, include_deleted: true, freshness, ..request })?;
+        let mut read = Read::try_from(v1::ReadRequest { persistence_id, include_deleted: true, freshness, ..request })?;
+        read.skipped = self.browser.caller.skipped(read.skipped.is_requested());
         Ok(range::open(core, read, *deadline).await?.read_with(account.clone()).map_err(|status| failure(&status)))
     }
 

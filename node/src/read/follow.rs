@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_api::{Follow, FollowShard};
-use cairn_machine::{PersistenceId, Position, SequenceNumber};
+use cairn_machine::{PersistenceId, Position, SequenceNumber, Skipped};
 use cairn_raft::ReadError;
 use cairn_storage::StoreError;
 use cairn_storage::store::{EventFilter, PositionsPage, PositionsRead, Replay as PageRead};
@@ -144,7 +144,7 @@ async fn journal_pages(
             events_max: PAGE_EVENTS_MAX,
             bytes_max,
             include_deleted: false,
-            include_skipped: false,
+            skipped: Skipped::Omitted,
             continues_write,
             // Each page reads the current state, so events deleted ahead of the subscriber are skipped without an error.
             captured: None,

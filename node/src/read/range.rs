@@ -148,7 +148,7 @@ impl Reader<'_> {
             events_max: usize::try_from(rest.events_max).unwrap_or(usize::MAX).min(PAGE_EVENTS_MAX),
             bytes_max,
             include_deleted: self.read.include_deleted,
-            include_skipped: false,
+            skipped: self.read.skipped,
             continues_write: false,
             captured: self.state,
         };

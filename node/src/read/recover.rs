@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use cairn_api::SnapshotInfo;
 use cairn_api::v1::{self, Failure, Reason, recover_response};
-use cairn_machine::{Claim, Command, Head, PersistenceId, SequenceNumber, SnapshotRecord, WriterId};
+use cairn_machine::{Claim, Command, Head, PersistenceId, SequenceNumber, Skipped, SnapshotRecord, WriterId};
 use cairn_storage::store::Watermarks;
 use tokio::time::Instant;
 
@@ -69,7 +69,16 @@ pub(crate) async fn send(
         send_snapshot(shard, &recover.persistence_id, record, outlet).await?;
     }
     let cairn_api::Recover { persistence_id, to, max, whole_writes, .. } = recover;
-    let range = Range { persistence_id, from, to, max, include_deleted: false, whole_writes, state: Some(state) };
+    let range = Range {
+        persistence_id,
+        from,
+        to,
+        max,
+        include_deleted: false,
+        skipped: Skipped::Omitted,
+        whole_writes,
+        state: Some(state),
+    };
     replay::events(core, shard, range, outlet, |events| response(Kind::Events(events))).await
 }
 

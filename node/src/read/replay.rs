@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use cairn_api::v1::{self, Failure};
-use cairn_machine::{PersistenceId, SequenceNumber};
+use cairn_machine::{PersistenceId, SequenceNumber, Skipped};
 use cairn_storage::store::{Replay as PageRead, Watermarks};
 use tokio::time::Instant;
 
@@ -29,6 +29,7 @@ pub(crate) struct Range {
     pub to: SequenceNumber,
     pub max: u64,
     pub include_deleted: bool,
+    pub skipped: Skipped,
     pub whole_writes: bool,
     /// The state to read from. `None` captures it at the first page.
     pub state: Option<Watermarks>,
@@ -36,8 +37,8 @@ pub(crate) struct Range {
 
 impl From<cairn_api::Replay> for Range {
     fn from(replay: cairn_api::Replay) -> Self {
-        let cairn_api::Replay { persistence_id, from, to, max, include_deleted, whole_writes, .. } = replay;
-        Self { persistence_id, from, to, max, include_deleted, whole_writes, state: None }
+        let cairn_api::Replay { persistence_id, from, to, max, include_deleted, skipped, whole_writes, .. } = replay;
+        Self { persistence_id, from, to, max, include_deleted, skipped, whole_writes, state: None }
     }
 }
 
@@ -76,7 +77,7 @@ pub(crate) async fn events<T>(
             events_max: usize::try_from(left).unwrap_or(usize::MAX).min(PAGE_EVENTS_MAX),
             bytes_max,
             include_deleted: range.include_deleted,
-            include_skipped: false,
+            skipped: range.skipped,
             continues_write: false,
             captured,
         };

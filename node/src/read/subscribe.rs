@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use cairn_api::v1::{self, Failure};
 use cairn_api::{Subscribe, SubscribeCursor};
-use cairn_machine::Position;
+use cairn_machine::{Position, Skipped};
 use cairn_storage::StoreError;
 use cairn_storage::store::{EventFilter, EventWatch, PositionsRead};
 use futures::FutureExt;
@@ -34,10 +34,12 @@ pub(crate) async fn open(
     core: &Arc<Core>,
     request: v1::SubscribeRequest,
     visible: Visible,
+    skipped: Skipped,
     is_old_client: bool,
     deadline: Instant,
 ) -> Result<ResponseStream<v1::SubscribeResponse>, Failure> {
     let mut subscribe = Subscribe::try_from(request)?;
+    subscribe.skipped = skipped;
     let indexes = subscribe.shards(core.settings.cluster.shard_count());
     let permit = core.follow_permit(&core.shards[indexes.start])?;
     try_join_all(core.shards[indexes.clone()].iter().map(|shard| core.barrier_of_member(shard, deadline))).await?;
@@ -211,13 +213,14 @@ impl Subscriber<'_> {
         let bytes_max = self.sink.page_bytes(SHARD_PAGE_BYTES_TARGET);
         // The store does not count what a message adds to each event. That gets the same limit again.
         let added_bytes = size_of::<v1::SubscribedEvent>() + self.cursor.offset().encoded_len();
-        let Subscribe { current, tag, slices, times, include_deleted, .. } = &self.subscribe;
+        let Subscribe { current, tag, slices, times, include_deleted, skipped, .. } = &self.subscribe;
         let read = PositionsRead {
             from: Position(position.0 + 1),
             to: if *current { opened_at } else { PositionsRead::ALL.to },
             events_max: (bytes_max / added_bytes).clamp(1, SHARD_PAGE_EVENTS_MAX),
             bytes_max,
             include_deleted: *include_deleted,
+            skipped: *skipped,
             times: *times,
             slices: *slices,
             continues_write,

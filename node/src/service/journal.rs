@@ -68,8 +68,9 @@ impl Journal for JournalService {
 
     async fn replay(&self, request: Request<v1::ReplayRequest>) -> Result<Response<Self::ReplayStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
+        let skipped = caller(&self.core, &request).skipped(request.get_ref().include_skipped);
         let outcome = match authorized_read(&self.core, request, |read: &Replay| &read.persistence_id) {
-            Ok(read) => replay::open(&self.core, read, deadline).await,
+            Ok(read) => replay::open(&self.core, Replay { skipped, ..read }, deadline).await,
             Err(failure) => Err(failure),
         };
         respond_with_stream(&self.core, "Journal/Replay", outcome)

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use cairn_api::v1::{self, Failure, Reason, pipeline_request, pipeline_response};
 use cairn_api::write::WriteDecoder;
 use cairn_api::{Freshness, PIPELINE_MESSAGE_REQUESTS_MAX, ReadHighest, Recover, Replay};
-use cairn_machine::{Claim, Command, Invalid, ShardId};
+use cairn_machine::{Claim, Command, Invalid, ShardId, Skipped};
 use futures::StreamExt;
 use futures::future::join_all;
 use tokio::sync::{mpsc, oneshot};
@@ -226,7 +226,8 @@ impl Inbound {
             Some(Kind::Replay(replay)) => {
                 let replay = Replay::try_from(replay)?;
                 grants.check(Access::Read, &replay.persistence_id)?;
-                self.sort_inline(request_id, InlineRead::Replay(replay), sorted);
+                let skipped = Skipped::new(replay.skipped.is_requested(), grants.may_administer());
+                self.sort_inline(request_id, InlineRead::Replay(Replay { skipped, ..replay }), sorted);
                 return Ok(());
             }
             Some(Kind::Recover(recover)) => {

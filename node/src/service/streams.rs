@@ -26,16 +26,22 @@ impl Streams for StreamsService {
 
     async fn read(&self, request: Request<v1::ReadRequest>) -> Result<Response<Self::ReadStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
-        let read = authorized_read(&self.core, request, |read: &Read| &read.persistence_id);
-        let outcome = async { range::open(&self.core, read?, deadline).await };
+        let skipped = caller(&self.core, &request).skipped(request.get_ref().include_skipped);
+        let outcome = async {
+            let mut read = authorized_read(&self.core, request, |read: &Read| &read.persistence_id)?;
+            read.skipped = skipped;
+            range::open(&self.core, read, deadline).await
+        };
         respond_with_stream(&self.core, "Streams/Read", outcome.await)
     }
 
     async fn subscribe(&self, request: Request<v1::SubscribeRequest>) -> Result<Response<Self::SubscribeStream>, Status> {
         let deadline = deadline(&self.core, request.metadata());
         let visible = caller(&self.core, &request).authorize_prefix(&request.get_ref().persistence_id_prefix);
+        let skipped = caller(&self.core, &request).skipped(request.get_ref().include_skipped);
         let is_old_client = is_rust_client_0_2(request.metadata());
-        let outcome = async { subscribe::open(&self.core, request.into_inner(), visible?, is_old_client, deadline).await };
+        let outcome =
+            async { subscribe::open(&self.core, request.into_inner(), visible?, skipped, is_old_client, deadline).await };
         respond_with_stream(&self.core, "Streams/Subscribe", outcome.await)
     }
 

@@ -585,6 +585,7 @@ pub fn replay_request(persistence_id: &str, freshness: v1::Freshness) -> v1::Rep
         to: i64::MAX,
         max: i64::MAX,
         include_deleted: false,
+        include_skipped: false,
         freshness: Some(freshness),
         whole_writes: false,
     }

@@ -79,6 +79,16 @@ async fn every_kind_of_read_sees_a_repair_and_nothing_else_changes() {
     assert!(followed == expected && queried == expected && backward.iter().rev().eq(&expected));
     assert_eq!(last, expected[expected.len() - 1..]);
     assert_eq!(journal.replay(270..).max(1).start().collect_all().await.expect("replays")[0].event.sequence_number.0, 300);
+    let replayed = journal.replay(..).include_skipped().start().collect_all().await.expect("replays");
+    let backward = journal.read(..).include_skipped().backward().start().collect_all().await.expect("reads");
+    let queried = cairn.subscribe().tag("red").include_skipped().current().start().map_ok(|event| event.stored);
+    let queried: Vec<_> = queried.try_collect().await.expect("queries");
+    assert!(replayed.len() == 1_500 && queried == replayed && backward.iter().rev().eq(&replayed));
+    for StoredEvent { event, repair, .. } in replayed {
+        let number = event.sequence_number.0;
+        assert_eq!((repair.skipped, repair.replaced), (matches!(number, 1 | 270..300 | 1_500), number == 2), "{number}");
+        assert_eq!(event.payload.bytes.len(), if number == 2 { 3 } else { 400 });
+    }
     // The writer is not fenced, and the number of the skipped last event stays used.
     assert_eq!(journal.highest().await.expect("reads").highest.0, 1_500);
     write(&cluster, "a", [event(1_501, b"x")]).await;

@@ -12,6 +12,7 @@ use crate::limits::{
     ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, MANIFEST_BYTES_MAX, METADATA_BYTES_MAX, TAG_BYTES_MAX, TAGS_MAX,
 };
 use crate::origin::{Origin, TimeRange};
+use crate::repair::RepairMarks;
 
 /// A serialized value. All three fields are returned exactly as they were written.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
@@ -69,6 +70,8 @@ pub struct StoredEvent {
     pub write_first: SequenceNumber,
     /// Whether the event is logically deleted. Such events are only returned on request.
     pub deleted: bool,
+    /// Whether the event is skipped or replaced. Set only by a read that asks for skipped events.
+    pub repair: RepairMarks,
 }
 
 impl StoredEvent {
@@ -350,14 +353,14 @@ impl StoredEvents {
     /// # Errors
     /// [`DecodeError::Malformed`]. No events remain after an error.
     pub fn next_into(&mut self, stored: &mut StoredEvent) -> Result<bool, DecodeError> {
-        let StoredEvent { event, position, timestamp, writer, write_first, deleted } = stored;
+        let StoredEvent { event, position, timestamp, writer, write_first, deleted, repair } = stored;
         if self.events.is_at_end() {
             return Ok(false);
         }
         (*position, *timestamp, *write_first) = (self.position, self.timestamp, self.write_first);
         writer.clone_from(&self.writer);
         self.events.next_into(event, timestamp, writer)?;
-        *deleted = event.sequence_number <= self.deleted_to;
+        (*deleted, *repair) = (event.sequence_number <= self.deleted_to, RepairMarks::default());
         self.position.0 = self.position.0.saturating_add(1);
         Ok(true)
     }

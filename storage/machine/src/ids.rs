@@ -224,6 +224,15 @@ impl Position {
 }
 
 impl Timestamp {
+    /// The time of an imported event whose source did not record one.
+    pub const UNKNOWN: Self = Self(0);
+
+    /// Whether this is a real time, and not [`Self::UNKNOWN`].
+    #[must_use]
+    pub fn is_known(self) -> bool {
+        self != Self::UNKNOWN
+    }
+
     /// Milliseconds since the Unix epoch, rounded down. This is the unit of snapshot timestamps and of
     /// [`Criteria`](crate::Criteria).
     #[must_use]

@@ -51,7 +51,7 @@ pub use newest::Newest;
 pub use offset_filter::{FilterMismatch, OffsetFilter};
 pub use origin::{Origin, TimeRange};
 pub use prefetch::{prefetch, prefetch_at};
-pub use repair::{Audit, AuditEntry, AuditKey, EventContent, Repair, Revise, Revision};
+pub use repair::{Audit, AuditEntry, AuditKey, EventContent, Repair, RepairMarks, Revise, Revision, Skipped};
 pub use reply::{
     ClaimReply, DeleteReply, DeleteSnapshotsReply, RecordReply, Refusal, Reply, SaveReply, TooMany, WriteOutcome, WriteReply,
     Written,

@@ -12,7 +12,7 @@ use crate::command::Criteria;
 use crate::decide::{Store, apply_batch, decide};
 use crate::event::StoredEvent;
 use crate::ids::{JournalId, PersistenceId, Position, SaveId, SequenceNumber};
-use crate::repair::{AuditEntry, AuditKey, Repair};
+use crate::repair::{AuditEntry, AuditKey, Repair, Skipped};
 use crate::reply::Reply;
 use crate::view::View;
 
@@ -95,7 +95,7 @@ impl MemoryStore {
         max: usize,
     ) -> Result<Vec<StoredEvent>, DecodeError> {
         let deleted_to = self.journal(persistence_id).map_or(SequenceNumber(0), |head| head.deleted_to);
-        self.scan(persistence_id, from.max(SequenceNumber(deleted_to.0 + 1)), to, max)
+        self.scan(persistence_id, from.max(SequenceNumber(deleted_to.0 + 1)), to, max, Skipped::Omitted)
     }
 
     /// Like [`MemoryStore::replay`], but includes logically deleted events, marked as deleted.
@@ -109,16 +109,20 @@ impl MemoryStore {
         to: SequenceNumber,
         max: usize,
     ) -> Result<Vec<StoredEvent>, DecodeError> {
-        let removed_to = self.journal(persistence_id).map_or(SequenceNumber(0), |head| head.removed_to);
-        self.scan(persistence_id, from.max(SequenceNumber(removed_to.0 + 1)), to, max)
+        self.scan(persistence_id, from, to, max, Skipped::Omitted)
     }
 
-    fn scan(
+    /// Like [`MemoryStore::replay_with_deleted`], but can include skipped events.
+    ///
+    /// # Errors
+    /// [`DecodeError`] if a stored body is malformed.
+    pub fn scan(
         &self,
         persistence_id: &PersistenceId,
         from: SequenceNumber,
         to: SequenceNumber,
         max: usize,
+        skipped: Skipped,
     ) -> Result<Vec<StoredEvent>, DecodeError> {
         let mut events = Vec::new();
         let Some(head) = self.journal(persistence_id).filter(|_| max > 0 && from <= to) else {
@@ -126,21 +130,21 @@ impl MemoryStore {
         };
         let start = self.write_at_or_before(head.journal, from);
         for (_, write) in self.writes.range((head.journal, start)..=(head.journal, to)) {
-            for event in write.events_from(from, head.deleted_to) {
+            for event in write.events_from(from.max(SequenceNumber(head.removed_to.0 + 1)), head.deleted_to) {
                 let event = event?;
                 if event.event.sequence_number > to || events.len() == max {
                     return Ok(events);
                 }
-                events.extend(self.repaired(head.journal, event));
+                events.extend(self.repaired(head.journal, event, skipped));
             }
         }
         Ok(events)
     }
 
-    /// An event as readers see it, or `None` if it is skipped.
-    fn repaired(&self, journal: JournalId, mut stored: StoredEvent) -> Option<StoredEvent> {
+    /// An event as a read returns it, or `None` if the read omits it.
+    fn repaired(&self, journal: JournalId, mut stored: StoredEvent, skipped: Skipped) -> Option<StoredEvent> {
         let repair = self.repairs.get(&(journal, stored.event.sequence_number));
-        repair.is_none_or(|repair| repair.apply(&mut stored.event)).then_some(stored)
+        skipped.overlay(repair.map(std::slice::from_ref).unwrap_or_default(), &mut stored).then_some(stored)
     }
 
     /// The first atomic write of a journal that ends at or after `number`, as it was stored, and its repairs.
@@ -171,6 +175,19 @@ impl MemoryStore {
     /// # Errors
     /// [`DecodeError`] if a stored body is malformed.
     pub fn events_from_position(&self, from: Position, max: usize) -> Result<Vec<(PersistenceId, StoredEvent)>, DecodeError> {
+        self.scan_positions(from, max, Skipped::Omitted)
+    }
+
+    /// Like [`MemoryStore::events_from_position`], but can include skipped events.
+    ///
+    /// # Errors
+    /// [`DecodeError`] if a stored body is malformed.
+    pub fn scan_positions(
+        &self,
+        from: Position,
+        max: usize,
+        skipped: Skipped,
+    ) -> Result<Vec<(PersistenceId, StoredEvent)>, DecodeError> {
         let mut events = Vec::new();
         let before = self.positions.range(..=from).next_back();
         let start = before.map_or(from, |(position, _)| *position);
@@ -184,7 +201,7 @@ impl MemoryStore {
                     return Ok(events);
                 }
                 if event.position >= from {
-                    events.extend(self.repaired(head.journal, event).map(|event| (persistence_id.clone(), event)));
+                    events.extend(self.repaired(head.journal, event, skipped).map(|event| (persistence_id.clone(), event)));
                 }
             }
         }

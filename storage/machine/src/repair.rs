@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::change::StoredWrite;
 use crate::decide::digest_of;
-use crate::event::{Event, Invalid, Payload, check_event, check_size};
+use crate::event::{Event, Invalid, Payload, StoredEvent, check_event, check_size};
 use crate::ids::{PersistenceId, SequenceNumber, Timestamp};
 use crate::limits::{ATOMIC_WRITE_BYTES_MAX, AUDIT_ENTRY_BYTES_MAX};
 
@@ -42,6 +42,63 @@ impl EventContent {
         check_event(&event)?;
         check_size("bytes of a payload", self.payload.bytes.len(), ATOMIC_WRITE_BYTES_MAX)
     }
+}
+
+/// What a read does with skipped events. Unless it omits them, it also sets the [`RepairMarks`] of every event.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Skipped {
+    /// It leaves them out.
+    #[default]
+    Omitted,
+    /// It returns them without their [`EventContent`].
+    Withheld,
+    /// It returns them whole.
+    Included,
+}
+
+impl Skipped {
+    /// For a request that asks for skipped events or not, by a caller who may see their content or not.
+    #[must_use]
+    pub fn new(is_requested: bool, may_see_content: bool) -> Self {
+        match (is_requested, may_see_content) {
+            (false, _) => Self::Omitted,
+            (true, false) => Self::Withheld,
+            (true, true) => Self::Included,
+        }
+    }
+
+    /// Whether the read returns skipped events.
+    #[must_use]
+    pub fn is_requested(self) -> bool {
+        self != Self::Omitted
+    }
+
+    /// Applies an event's repair, if it has one, and returns whether the read returns the event.
+    #[inline]
+    pub fn overlay(self, repairs: &[Repair], stored: &mut StoredEvent) -> bool {
+        let Some(repair) = Repair::find(repairs, stored.event.sequence_number) else { return true };
+        let is_visible = repair.apply(&mut stored.event);
+        if !self.is_requested() {
+            return is_visible;
+        }
+        let withheld = repair.is_skipped && self == Self::Withheld;
+        stored.repair = RepairMarks { skipped: repair.is_skipped, replaced: repair.content.is_some(), withheld };
+        if withheld {
+            EventContent::default().put_into(&mut stored.event);
+        }
+        true
+    }
+}
+
+/// What an operator has done to an event.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RepairMarks {
+    /// Ordinary reads omit the event.
+    pub skipped: bool,
+    /// Its content is a replacement.
+    pub replaced: bool,
+    /// It is skipped, and its payload, manifests and metadata are left out because the caller lacks the `admin` grant.
+    pub withheld: bool,
 }
 
 /// How readers see one event.

@@ -45,6 +45,7 @@ fn stored(new_event: NewEvent) -> StoredEvent {
         writer: WriterId::default(),
         write_first: SequenceNumber(1),
         deleted: false,
+        repair: cairn_machine::RepairMarks::default(),
     }
 }
 

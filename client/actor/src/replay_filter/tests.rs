@@ -21,6 +21,7 @@ fn event(number: u64, writer: &str, position: usize) -> StoredEvent {
         writer: WriterId::new(writer).unwrap(),
         write_first: SequenceNumber(number),
         deleted: false,
+        repair: cairn_machine::RepairMarks::default(),
     }
 }
 

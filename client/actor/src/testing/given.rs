@@ -576,5 +576,6 @@ fn as_stored(event: Event) -> StoredEvent {
         timestamp: Timestamp(0),
         writer: WriterId::default(),
         deleted: false,
+        repair: cairn_machine::RepairMarks::default(),
     }
 }

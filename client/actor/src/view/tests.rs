@@ -458,6 +458,7 @@ fn stored(number: u64, writer: &'static str, event: &str) -> StoredEvent {
         writer: WriterId::new(writer).unwrap(),
         write_first: SequenceNumber(number),
         deleted: false,
+        repair: cairn_machine::RepairMarks::default(),
     }
 }
 

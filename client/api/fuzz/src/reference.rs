@@ -36,6 +36,7 @@ pub fn stored_event(wire: &generated::StoredEvent) -> Option<StoredEvent> {
         writer: writer_id(&wire.writer_id).ok()?,
         write_first: SequenceNumber(wire.write_first.try_into().ok()?),
         deleted: wire.deleted,
+        repair: cairn_machine::RepairMarks { skipped: wire.skipped, replaced: wire.replaced, withheld: wire.withheld },
     })
 }
 
@@ -55,6 +56,7 @@ pub fn page(wire: &generated::ReplayResponse) -> Option<Vec<StoredEvent>> {
                 writer: writer_id(writer).ok()?,
                 write_first: first,
                 deleted: false,
+                repair: cairn_machine::RepairMarks::default(),
             });
         }
     }

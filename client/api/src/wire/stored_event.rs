@@ -64,6 +64,9 @@ const TIMESTAMP: u32 = 3;
 const WRITER: u32 = 4;
 const WRITE_FIRST: u32 = 5;
 const DELETED: u32 = 6;
+const SKIPPED: u32 = 7;
+const REPLACED: u32 = 8;
+const WITHHELD: u32 = 9;
 
 /// Encodes a `cairn.v1.StoredEvent` into a buffer of its own.
 #[must_use]
@@ -92,6 +95,9 @@ fn put_envelope(out: &mut impl Sink, stored: &Stored) {
     put_bytes(out, WRITER, stored.writer.as_bytes());
     put_number(out, WRITE_FIRST, stored.write_first.to_wire());
     put_number(out, DELETED, i64::from(stored.deleted));
+    put_number(out, SKIPPED, i64::from(stored.repair.skipped));
+    put_number(out, REPLACED, i64::from(stored.repair.replaced));
+    put_number(out, WITHHELD, i64::from(stored.repair.withheld));
 }
 
 fn envelope_len(stored: &Stored) -> usize {
@@ -100,6 +106,9 @@ fn envelope_len(stored: &Stored) -> usize {
         + bytes_len(stored.writer.as_bytes().len())
         + number_len(stored.write_first.to_wire())
         + number_len(i64::from(stored.deleted))
+        + number_len(i64::from(stored.repair.skipped))
+        + number_len(i64::from(stored.repair.replaced))
+        + number_len(i64::from(stored.repair.withheld))
 }
 
 /// Decodes `fields`, a subslice of `message`, into `stored`, which must be empty.
@@ -128,7 +137,10 @@ fn take_field(stored: &mut Stored, message: &Bytes, field: Field<'_>) -> Result<
         Field::Bytes(WRITER, writer) => stored.writer = writer_id(writer)?,
         Field::Number(WRITE_FIRST, number) => stored.write_first = sequence_number("write_first", number)?,
         Field::Number(DELETED, number) => stored.deleted = number != 0,
-        Field::Number(EVENT..=DELETED, _) | Field::Bytes(EVENT..=DELETED, _) | Field::Other(EVENT..=DELETED) => {
+        Field::Number(SKIPPED, number) => stored.repair.skipped = number != 0,
+        Field::Number(REPLACED, number) => stored.repair.replaced = number != 0,
+        Field::Number(WITHHELD, number) => stored.repair.withheld = number != 0,
+        Field::Number(EVENT..=WITHHELD, _) | Field::Bytes(EVENT..=WITHHELD, _) | Field::Other(EVENT..=WITHHELD) => {
             return Err(MALFORMED);
         }
         Field::Number(..) | Field::Bytes(..) | Field::Other(_) => {}
@@ -159,7 +171,7 @@ impl prost::Message for StoredEvent {
                 self.has_event |= tag == EVENT;
                 take_field(&mut self.stored, &bytes, Field::Bytes(tag, &bytes))
             }
-            POSITION | TIMESTAMP | WRITE_FIRST | DELETED => {
+            POSITION | TIMESTAMP | WRITE_FIRST..=WITHHELD => {
                 take_field(&mut self.stored, &Bytes::new(), Field::Number(tag, number(wire_type, buf, context)?))
             }
             _ => return skip_field(wire_type, tag, buf, context),

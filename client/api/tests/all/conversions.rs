@@ -6,7 +6,8 @@ use cairn_api::{Follow, FollowShard, Freshness, HighestReply, Listing, Recover, 
 use cairn_machine::{
     AbortUpload, AtomicWrite, Beginning, Claim, ClaimReply, Criteria, DeleteReply, DeleteSnapshot, DeleteSnapshots, DeleteTo,
     Event, Payload, PersistenceId, Position, Refusal, SaveId, SaveNumber, SaveReply, SaveSnapshot, SequenceNumber, ShardId,
-    SnapshotChunk, SnapshotData, StoredEvent, Timestamp, Write, WriteOutcome, WriteReply, WriterEpoch, WriterId, Written,
+    Skipped, SnapshotChunk, SnapshotData, StoredEvent, Timestamp, Write, WriteOutcome, WriteReply, WriterEpoch, WriterId,
+    Written,
 };
 use proptest::collection::vec;
 use proptest::option;
@@ -137,6 +138,7 @@ proptest! {
             writer,
             write_first: SequenceNumber(write_first),
             deleted,
+            ..StoredEvent::default()
         };
         prop_assert_eq!(&StoredEvent::try_from(round_trip(v1::StoredEvent::from(stored.clone()))).unwrap(), &stored);
     }
@@ -253,7 +255,7 @@ proptest! {
         tag in option::of(".{1,9}"),
     ) {
         let (from, to, max) = (SequenceNumber(numbers.0), SequenceNumber(numbers.1), numbers.2);
-        let replay = Replay { persistence_id: persistence_id.clone(), from, to, max, include_deleted, freshness, whole_writes };
+        let replay = Replay { persistence_id: persistence_id.clone(), from, to, max, include_deleted, skipped: Skipped::new(whole_writes, false), freshness, whole_writes };
         prop_assert_eq!(Replay::try_from(round_trip(v1::ReplayRequest::from(replay.clone()))).unwrap(), replay);
         let writer = (!writer.is_empty()).then_some(writer);
         // The conversion clamps the criteria to `to`.

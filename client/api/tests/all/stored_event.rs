@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use cairn_api::v1;
-use cairn_machine::{Event, Invalid, Payload, Position, SequenceNumber, StoredEvent, Timestamp, WriterId};
+use cairn_machine::{Event, Invalid, Payload, Position, RepairMarks, SequenceNumber, StoredEvent, Timestamp, WriterId};
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
@@ -23,6 +23,12 @@ struct Generated {
     write_first: i64,
     #[prost(bool, tag = "6")]
     deleted: bool,
+    #[prost(bool, tag = "7")]
+    skipped: bool,
+    #[prost(bool, tag = "8")]
+    replaced: bool,
+    #[prost(bool, tag = "9")]
+    withheld: bool,
 }
 
 /// A future version of the message, with unknown fields of every wire type.
@@ -30,11 +36,11 @@ struct Generated {
 struct Later {
     #[prost(message, optional, tag = "1")]
     event: Option<LaterEvent>,
-    #[prost(fixed64, tag = "7")]
+    #[prost(fixed64, tag = "11")]
     eight_bytes: u64,
-    #[prost(fixed32, tag = "8")]
+    #[prost(fixed32, tag = "12")]
     four_bytes: u32,
-    #[prost(string, tag = "9")]
+    #[prost(string, tag = "13")]
     text: String,
     #[prost(uint64, tag = "10")]
     number: u64,
@@ -61,6 +67,9 @@ impl From<StoredEvent> for Generated {
             writer_id: stored.writer.as_str().to_owned(),
             write_first: stored.write_first.0 as i64,
             deleted: stored.deleted,
+            skipped: stored.repair.skipped,
+            replaced: stored.repair.replaced,
+            withheld: stored.repair.withheld,
         }
     }
 }
@@ -92,14 +101,15 @@ pub fn event() -> impl Strategy<Value = Event> {
 }
 
 fn stored() -> impl Strategy<Value = StoredEvent> {
-    (event(), number(), any::<i64>(), "[a-z\u{e9}]{0,30}", number(), any::<bool>()).prop_map(
-        |(event, position, timestamp, writer, write_first, deleted)| StoredEvent {
+    (event(), number(), any::<i64>(), "[a-z\u{e9}]{0,30}", number(), any::<[bool; 4]>()).prop_map(
+        |(event, position, timestamp, writer, write_first, [deleted, skipped, replaced, withheld])| StoredEvent {
             event,
             position: Position(position),
             timestamp: Timestamp(timestamp),
             writer: WriterId::new(writer).unwrap(),
             write_first: SequenceNumber(write_first),
             deleted,
+            repair: RepairMarks { skipped, replaced, withheld },
         },
     )
 }
@@ -263,6 +273,7 @@ fn a_payload_shares_the_memory_of_its_message() {
         writer: WriterId::default(),
         write_first: SequenceNumber(1),
         deleted: false,
+        repair: RepairMarks::default(),
     };
     let message = Bytes::from(v1::StoredEvent::from(stored).encode_to_vec());
     let read = read(message.clone()).unwrap();

@@ -189,7 +189,7 @@ impl Page {
             if event.event.sequence_number > self.wanted {
                 break;
             }
-            if !Repair::overlay(repairs, &mut event.event) && !self.replay.include_skipped {
+            if !self.replay.skipped.overlay(repairs, &mut event) {
                 continue;
             }
             bytes += weight(&event);

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use cairn_machine::{
-    Head, JournalSummary, PersistenceId, Position, Repair, ReplaySink, SequenceNumber, StoredEvent, StoredWrite,
+    Head, JournalSummary, PersistenceId, Position, Repair, ReplaySink, SequenceNumber, Skipped, StoredEvent, StoredWrite,
 };
 
 use super::queue::Size;
@@ -44,8 +44,8 @@ pub struct Replay {
     pub bytes_max: usize,
     /// Whether to include logically deleted events, marked as deleted.
     pub include_deleted: bool,
-    /// Whether to include skipped events, which are not marked.
-    pub include_skipped: bool,
+    /// Whether to include skipped events.
+    pub skipped: Skipped,
     /// Whether the previous page announced the event at `from`. That is then returned even if it has been skipped since, because a
     /// subscriber takes its absence for a deletion of the whole write.
     pub continues_write: bool,
@@ -61,7 +61,7 @@ impl Replay {
         events_max: usize::MAX,
         bytes_max: usize::MAX,
         include_deleted: false,
-        include_skipped: false,
+        skipped: Skipped::Omitted,
         continues_write: false,
         captured: None,
     };
@@ -448,7 +448,7 @@ impl<Events: ReplaySink> Page<Events> {
     fn take_events(&mut self, write: &StoredWrite, repairs: &[Repair]) -> Result<(), StoreError> {
         let (mut reading, count_before) = (write.read_from(self.start, self.watermarks.deleted_to)?, self.count);
         while reading.next_into(&mut self.current)? {
-            let is_visible = Repair::overlay(repairs, &mut self.current.event) || self.replay.include_skipped;
+            let is_visible = self.replay.skipped.overlay(repairs, &mut self.current);
             let (event, number) = (&*self.current, self.current.event.sequence_number);
             if number > self.end {
                 break;

@@ -15,7 +15,7 @@ mod page;
 
 use std::sync::Arc;
 
-use cairn_machine::{PersistenceId, Position, StoredEvent, TimeRange};
+use cairn_machine::{PersistenceId, Position, Skipped, StoredEvent, TimeRange};
 
 use super::queue::Size;
 use crate::store::{Inner, ShardStore, StoreError};
@@ -43,6 +43,8 @@ pub struct PositionsRead {
     pub bytes_max: usize,
     /// Whether to include logically deleted events, marked as deleted.
     pub include_deleted: bool,
+    /// Whether to include skipped events.
+    pub skipped: Skipped,
     /// An inclusive range of slices to return events from, or `None` for all. For other journals only the persistence id is read.
     pub slices: Option<(u16, u16)>,
     /// The times of the events to return.
@@ -59,6 +61,7 @@ impl PositionsRead {
         events_max: usize::MAX,
         bytes_max: usize::MAX,
         include_deleted: false,
+        skipped: Skipped::Omitted,
         slices: None,
         times: TimeRange::ALL,
         continues_write: false,

@@ -114,6 +114,7 @@ mod tests {
             writer: WriterId::default(),
             write_first: acknowledged.write_first,
             deleted: false,
+            repair: cairn_machine::RepairMarks::default(),
         };
         let found = expected.iter().map(stored).collect();
         (PersistenceId::new("a").expect("a valid id"), expected, found)

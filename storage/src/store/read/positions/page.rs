@@ -3,7 +3,7 @@
 //! Invariant: a page's events from one atomic write reflect a single state of its journal. The page reports when the rest of a
 //! write does not fit.
 
-use cairn_machine::{Position, Repair, SequenceNumber, StoredEvent};
+use cairn_machine::{Position, SequenceNumber, StoredEvent};
 
 use super::index::{Index, Step};
 use super::lookup::{Found, missing};
@@ -123,7 +123,7 @@ impl<'a, Events: PositionedEvents> Page<'a, Events> {
     /// Emits or skips the current event. Marks the page as full if the event does not fit.
     fn take_event(&mut self, found: &Found) {
         let is_announced = self.read.continues_write && self.current.position == self.read.from;
-        let is_shown = Repair::overlay(&found.repairs, &mut self.current.event) || is_announced;
+        let is_shown = self.read.skipped.overlay(&found.repairs, &mut self.current) || is_announced;
         let event = &self.current.event;
         let is_visible = is_shown && event.sequence_number > found.watermarks.hidden_to(self.read.include_deleted);
         if is_visible && self.index.has(event) && self.read.times.contains(self.current.timestamp) {
