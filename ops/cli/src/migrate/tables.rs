@@ -30,7 +30,7 @@ pub struct TableNames {
     /// Akka.NET's highest numbers.
     #[arg(long, value_name = "NAME")]
     metadata_table: Option<String>,
-    /// Do not copy this table, or SCHEMA.*. May be repeated.
+    /// Skip this table or SCHEMA.*. May be repeated.
     #[arg(long, value_name = "NAME", hide = true)]
     leave_out: Vec<String>,
     /// Akka.NET's tag-separator, for tags in a column.
@@ -157,8 +157,10 @@ impl<'a> Finder<'a, '_> {
         let near = fitting().filter(|table| self.rivals.is_empty() || table.is_beside(self.journal));
         let (own, related): (Vec<_>, _) = near.partition(|table| self.layout.fits(role, table));
         let found = if own.is_empty() { related } else { own };
+        // The user has sorted a kind of table by leaving out another journal, and one table of that kind.
+        let is_sorted = self.left_out.iter().any(|table| table.is_beside(self.journal) && self.can_read(role, table));
         if let Some(table) = found.first()
-            && self.rivals.iter().any(|rival| rival.is_beside(self.journal) && !self.left_out.contains(rival))
+            && self.rivals.iter().any(|rival| rival.is_beside(self.journal) && !(is_sorted && self.left_out.contains(rival)))
         {
             let message =
                 format!("{} may belong to another journal than {journal}; pass {flag} NAME, or {flag} none", table.name);

@@ -127,8 +127,14 @@ fn journals_of_the_application_and_of_sharding_move_in_a_run_each() {
     let Some(sides) = Sides::start(&[AKKA_NET_DEFAULT, sharding].concat(), "1") else { return };
     let application = ["--journal-table", "journal", "--snapshot-table", "snapshot", "--tag-table", "tags"];
     assert_fails(&sides.migrate(&application), 3, "public.sharding_journal resembles persistence data and has rows");
+    assert_fails(
+        &sides.migrate(&["--leave-out", "journal", "--leave-out", "snapshot"]),
+        3,
+        "public.tags may belong to another journal",
+    );
     for stored in [1, 0] {
-        let first = sides.migrate(&["--leave-out", "sharding_journal", "--leave-out", "sharding_snapshot"]).json();
+        let first =
+            sides.migrate(&["--leave-out", "sharding_journal", "--leave-out", "sharding_snapshot", "--tag-table", "tags"]).json();
         assert_has(&first, &json!({"events_stored": 8 * stored, "snapshots_stored": 2 * stored}));
         let second = sides.migrate(&["--leave-out", "journal", "--leave-out", "snapshot", "--leave-out", "tags"]).json();
         assert_has(&second, &json!({"events_stored": stored, "snapshots_stored": stored}));
