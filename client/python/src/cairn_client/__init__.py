@@ -7,14 +7,15 @@ from ._consumer import AsyncConsumer
 from ._errors import CairnError, ConflictError, UnknownOutcomeError
 from ._events import Event, NewEvent, Payload
 from ._groups import AsyncGroups, BlockedJournal, Group, GroupMember
-from ._read import Reading
 from ._snapshots import Snapshot
+from ._stream import AsyncStream, Stream
 from ._subscribe import Page
 
 __all__ = [
     "AsyncClient",
     "AsyncConsumer",
     "AsyncGroups",
+    "AsyncStream",
     "Batch",
     "BlockedJournal",
     "CairnError",
@@ -28,7 +29,7 @@ __all__ = [
     "NewEvent",
     "Page",
     "Payload",
-    "Reading",
     "Snapshot",
+    "Stream",
     "UnknownOutcomeError",
 ]

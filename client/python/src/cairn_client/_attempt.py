@@ -1,7 +1,7 @@
 """The RPCs of one attempt, on one connection. Each fails with an `AttemptError`."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -17,7 +17,7 @@ SILENCE_TICKS = 10
 
 
 class Attempt:
-    def __init__(self, endpoints: Endpoints, connection: Connection, seconds: float, silence: float) -> None:
+    def __init__(self, endpoints: Endpoints, connection: Connection, seconds: float, silence: Callable[[], float]) -> None:
         self._endpoints = endpoints
         self._connection = connection
         self._seconds = seconds
@@ -36,11 +36,11 @@ class Attempt:
 
     async def unary[R: Message](self, method: str, request: Message, response: type[R]) -> R:
         call: Awaitable[R] = self._start("unary_unary", method, request, response, self._seconds)
-        return await _result(call)
+        return await _result(call, self._seconds)
 
     async def upload[R: Message](self, method: str, requests: Iterator[Message], response: type[R]) -> R:
         call: Awaitable[R] = self._start("stream_unary", method, requests, response, self._seconds)
-        return await _result(call)
+        return await _result(call, self._seconds)
 
     @asynccontextmanager
     async def stream[R: Message](
@@ -61,35 +61,33 @@ class Attempt:
 
 
 class _Responses[R](AsyncIterator[R]):
-    def __init__(self, messages: AsyncIterator[R], silence: float) -> None:
+    def __init__(self, messages: AsyncIterator[R], silence: Callable[[], float]) -> None:
         self._messages = messages
         self._silence = silence
 
     async def __anext__(self) -> R:
-        reading = asyncio.ensure_future(anext(self._messages, None))
-        try:
-            for _ in range(SILENCE_TICKS):
-                await asyncio.wait([reading], timeout=self._silence / SILENCE_TICKS)
-                if reading.done():
-                    if (message := await _result(reading)) is None:
-                        raise StopAsyncIteration
-                    return message
-            raise interrupted("no response in time", timed_out=True)
-        finally:
-            reading.cancel()
+        if (message := await _result(anext(self._messages, None), self._silence())) is None:
+            raise StopAsyncIteration
+        return message
 
 
 def _serialize(message: Message) -> bytes:
     return message.SerializeToString()
 
 
-async def _result[R](call: Awaitable[R]) -> R:
+async def _result[R](call: Awaitable[R], seconds: float) -> R:
+    """It keeps the time itself, because gRPC's deadline never fires once its threads are lost, as after a fork."""
+    waiting = asyncio.ensure_future(call)
     try:
-        return await call
+        for _ in range(SILENCE_TICKS):
+            await asyncio.wait([waiting], timeout=seconds / SILENCE_TICKS)
+            if waiting.cancelled():  # gRPC does this when its channel is closed.
+                raise interrupted("the connection was closed")
+            if waiting.done():
+                return waiting.result()
+        raise interrupted("no response in time", timed_out=True)
     except grpc.aio.AioRpcError as error:
         raise of_status(error) from None
-    except asyncio.CancelledError:
-        # gRPC raises this when its channel is closed, although nobody has cancelled the task.
-        if (task := asyncio.current_task()) and task.cancelling():
-            raise
-        raise interrupted("the connection was closed") from None
+    finally:
+        if not waiting.cancel() and not waiting.cancelled():
+            waiting.exception()  # Otherwise asyncio would log one that arrived together with a cancellation.

@@ -1,40 +1,80 @@
 """The thread whose event loop serves all blocking clients, so that their streams live on while the application works."""
 
 import asyncio
-import os
+import sys
 import threading
-from collections.abc import AsyncIterator, Coroutine, Generator
+from collections.abc import Coroutine
+from queue import Empty, SimpleQueue
 from typing import Any
+
+from ._process import check_process
+
+# A signal does not wake a thread if it arrives just before the wait, or goes to another thread.
+SIGNAL_CHECK_SECONDS = 0.1
+THREAD_NAME = "cairn-client"
 
 _lock = threading.Lock()
 _loop: asyncio.AbstractEventLoop | None = None
-_process = 0
 
 
 def wait_for[R](coroutine: Coroutine[Any, Any, R]) -> R:
-    global _loop, _process
+    """Runs a call in the loop. A KeyboardInterrupt may come at any line, and could leave a `concurrent.futures.Future` locked."""
+    try:
+        loop = _running_loop()
+    except BaseException:
+        coroutine.close()
+        raise
+    started: list[asyncio.Task[R]] = []
+    finished = SimpleQueue[asyncio.Task[R]]()
+
+    def start() -> None:
+        started.append(loop.create_task(coroutine))
+        started[0].add_done_callback(finished.put)
+
+    def cancel() -> None:
+        if started:
+            started[0].cancel()
+        else:
+            coroutine.close()
+
+    try:
+        loop.call_soon_threadsafe(start)
+        while (task := _poll(finished)) is None:
+            pass
+    except BaseException:
+        loop.call_soon_threadsafe(cancel)
+        raise
+    return task.result()
+
+
+def _poll[T](queue: SimpleQueue[T]) -> T | None:
+    try:
+        return queue.get(timeout=SIGNAL_CHECK_SECONDS)
+    except Empty:
+        return None
+
+
+def _running_loop() -> asyncio.AbstractEventLoop:
+    global _loop
+    check_process()
+    if sys.is_finalizing() or threading.current_thread().name == THREAD_NAME:
+        raise RuntimeError("a blocking Cairn call would never return here: do not call it from a finalizer or a log handler")
     with _lock:
         if _loop is None:
-            _loop, _process = asyncio.new_event_loop(), os.getpid()
-            threading.Thread(target=_loop.run_forever, name="cairn-client", daemon=True).start()
-    if _process != os.getpid():
-        coroutine.close()
-        raise RuntimeError("a Cairn client was used before this process forked: make the first call after the fork, or use spawn")
-    future = asyncio.run_coroutine_threadsafe(coroutine, _loop)
+            created = SimpleQueue[asyncio.AbstractEventLoop | OSError]()
+            threading.Thread(target=_run_loop, args=[created], name=THREAD_NAME, daemon=True).start()
+            if isinstance(loop := created.get(), OSError):
+                raise loop
+            _loop = loop
+        return _loop
+
+
+def _run_loop(created: SimpleQueue[asyncio.AbstractEventLoop | OSError]) -> None:
+    """The thread creates its loop, so an interrupt cannot leave one that nothing runs, and gevent ties it to this thread."""
     try:
-        return future.result()
-    finally:
-        future.cancel()  # After a KeyboardInterrupt, the call would go on.
-
-
-def next_of[T](items: AsyncIterator[T]) -> T | None:
-    async def advance() -> T | None:
-        return await anext(items, None)
-
-    return wait_for(advance())
-
-
-def iterate[T](items: AsyncIterator[T]) -> Generator[T]:
-    """The loop closes an abandoned asynchronous generator by itself, once this one drops it."""
-    while (item := next_of(items)) is not None:
-        yield item
+        loop = asyncio.new_event_loop()
+    except OSError as error:
+        created.put(error)
+        return
+    created.put(loop)
+    loop.run_forever()

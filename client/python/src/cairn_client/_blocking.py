@@ -1,18 +1,17 @@
 """The blocking API. Each call waits for its asyncio counterpart, whose signature and documentation it shares."""
 
 import inspect
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from functools import wraps
 from typing import Any, Concatenate, Self, Unpack
 
-from ._background import iterate, next_of, wait_for
+from ._background import wait_for
 from ._batch import Batch, handling
 from ._client import AsyncClient
 from ._consumer import AsyncConsumer, check_handler
-from ._events import Event
 from ._groups import AsyncGroups
-from ._read import Reading
 from ._settings import Options
+from ._stream import AsyncStream, Stream
 
 
 class _Wrapper[A]:
@@ -35,14 +34,9 @@ def _awaited[A, **P, R](method: Callable[Concatenate[A, P], Coroutine[Any, Any, 
 
 
 def _iterated[A, **P, T](
-    method: Callable[Concatenate[A, P], AsyncIterator[T]],
-) -> Callable[Concatenate[_Wrapper[A], P], Generator[T]]:
-    return _adapted(method, iterate)
-
-
-def _events(reading: Reading) -> Generator[Event]:
-    # Changes threads once for each page, not for each event.
-    return (*page for page in iterate(reading._pages))
+    method: Callable[Concatenate[A, P], AsyncStream[T]],
+) -> Callable[Concatenate[_Wrapper[A], P], Stream[T]]:
+    return _adapted(method, Stream)
 
 
 class Consumer(_Wrapper[AsyncConsumer]):
@@ -60,9 +54,10 @@ class Consumer(_Wrapper[AsyncConsumer]):
         return self
 
     def __next__(self) -> Batch:
-        if (batch := next_of(self._inner)) is None:
-            raise StopIteration
-        return batch
+        try:
+            return wait_for(self._inner.__anext__())
+        except StopAsyncIteration:
+            raise StopIteration from None
 
     def run(self, handler: Callable[[Batch], object]) -> None:
         """Handles one batch at a time in this thread until `stop` or an interrupt, and then leaves the group.
@@ -118,7 +113,7 @@ class Client(_Wrapper[AsyncClient]):
     close = _awaited(AsyncClient.close)
     append = _awaited(AsyncClient.append)
     highest = _awaited(AsyncClient.highest)
-    read = _adapted(AsyncClient.read, _events)
+    read = _iterated(AsyncClient.read)
     delete_events = _awaited(AsyncClient.delete_events)
     save_snapshot = _awaited(AsyncClient.save_snapshot)
     load_snapshot = _awaited(AsyncClient.load_snapshot)

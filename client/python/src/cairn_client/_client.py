@@ -4,21 +4,23 @@ import asyncio
 import os
 import secrets
 import socket
-from collections.abc import AsyncGenerator, Sequence
+import time
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Self, Unpack
 
 from . import _append, _read, _snapshots, _subscribe
 from ._consumer import AsyncConsumer
 from ._endpoints import Endpoints
-from ._events import NewEvent, Payload, encode_event, encode_payload
+from ._events import Event, NewEvent, Payload, encode_event, encode_payload
 from ._groups import AsyncGroups
 from ._operation import Operation
 from ._proto import journal_pb2 as journal
 from ._proto import snapshot_pb2 as snapshot
 from ._proto import streams_pb2 as streams
 from ._proto.consumers_pb2 import ConsumeRequest
-from ._settings import Options, resolve
+from ._settings import Options, check_positive, check_text, resolve
+from ._stream import AsyncStream
 from ._times import to_micros
 
 SLICES = 1024
@@ -58,6 +60,7 @@ class AsyncClient:
             raise ValueError("there is nothing to append: pass at least one event")
         if after < 0:
             raise ValueError(f"after is {after}: pass the journal's highest sequence number, or 0 for a new journal")
+        check_text(writer_id=writer_id)
         write = journal.AtomicWrite(events=[encode_event(event, number) for number, event in enumerate(events, after + 1)])
         # With a shared id, the node would take the equal events of a competing call for a retry, and both would succeed.
         writer_id = writer_id or secrets.token_urlsafe(12)
@@ -81,7 +84,7 @@ class AsyncClient:
         since: datetime | None = None,
         until: datetime | None = None,
         include_deleted: bool = False,
-    ) -> _read.Reading:
+    ) -> AsyncStream[Event]:
         """Iterates over one state of a journal. Bounds are inclusive. `limit` takes the first events, and `last` the newest."""
         if limit is not None and last is not None:
             raise ValueError("pass either limit or last, not both")
@@ -96,7 +99,7 @@ class AsyncClient:
             until_micros=to_micros(until),
             include_deleted=include_deleted,
         )
-        return _read.Reading(_read.pages(self._endpoints, request))
+        return AsyncStream(_read.pages(self._endpoints, request))
 
     async def delete_events(self, persistence_id: str, *, to: int, permanent: bool = False) -> None:
         """Deletes the events up to and including `to`. If `permanent`, their space is reclaimed."""
@@ -133,9 +136,10 @@ class AsyncClient:
 
     async def delete_snapshots(self, persistence_id: str, *, to: int) -> None:
         """Deletes the snapshots up to and including `to`. A retry spares those that are saved in the meantime."""
+        started = time.monotonic()
         saves = (await self._state(persistence_id)).saves
         request = snapshot.DeleteSnapshotsRequest(persistence_id=persistence_id, criteria=_snapshots.up_to(to), saves_read=saves)
-        operation = Operation(self._endpoints, f"snapshot deletion of {persistence_id!r}", "command")
+        operation = Operation(self._endpoints, f"snapshot deletion of {persistence_id!r}", "command", started=started)
         await operation.unary("Snapshots/DeleteMatching", request, snapshot.DeleteSnapshotsResponse)
 
     def subscribe(
@@ -149,7 +153,7 @@ class AsyncClient:
         until: datetime | None = None,
         include_deleted: bool = False,
         current: bool = False,
-    ) -> AsyncGenerator[_subscribe.Page]:
+    ) -> AsyncStream[_subscribe.Page]:
         """Iterates over pages of the matching events after `offset`, and then waits for new ones, unless `current` is set."""
         if slices is not None and not (slices.step == 1 and 0 <= slices.start < slices.stop <= SLICES):
             raise ValueError(f"slices is {slices}: use a non-empty part of range({SLICES}), without a step")
@@ -164,7 +168,7 @@ class AsyncClient:
             include_deleted=include_deleted,
             current=current,
         )
-        return _subscribe.pages(self._endpoints, request)
+        return AsyncStream(_subscribe.pages(self._endpoints, request))
 
     async def offset_at(self, time: datetime) -> bytes:
         """The offset of a subscription just before the first event at or after a time."""
@@ -176,6 +180,8 @@ class AsyncClient:
         self, group: str, *, member: str | None = None, batch_events_max: int | None = None, window: int | None = None
     ) -> AsyncConsumer:
         """A member of a group, which gets each event at least once. `window` is the most batches that it has unanswered."""
+        check_text(member=member)
+        check_positive(batch_events_max=batch_events_max, window=window)
         member = member or f"{socket.gethostname()[:100]}:{os.getpid()}"
         join = ConsumeRequest.Join(group=group, member=member, batch_events_max=batch_events_max, window=window)
         return AsyncConsumer(self._endpoints, join, self._members)

@@ -14,6 +14,7 @@ from ._batch import Batch, handling
 from ._endpoints import Endpoints
 from ._failures import AttemptError, interrupted
 from ._operation import Operation
+from ._process import check_process
 from ._proto.consumers_pb2 import ConsumeRequest, ConsumeResponse
 
 type Requests = asyncio.Queue[ConsumeRequest]
@@ -45,6 +46,7 @@ class AsyncConsumer:
         return self
 
     async def __anext__(self) -> Batch:
+        check_process()
         # Sends the answers so far, because the application may block the loop while it handles the next batch.
         await asyncio.sleep(0)
         if self._requests is not None and not self._is_stopped:
@@ -88,6 +90,7 @@ class AsyncConsumer:
         self.stop()
         if self._task is None:
             return
+        check_process()
         try:
             await asyncio.sleep(0)  # Lets the pending answers reach the queue.
             if self._requests is not None:

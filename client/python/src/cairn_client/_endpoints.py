@@ -8,6 +8,7 @@ import time
 import grpc
 
 from ._credentials import Credentials
+from ._process import check_process, is_forked
 from ._settings import Settings
 
 RELOAD_SECONDS = 2
@@ -64,6 +65,7 @@ class Endpoints:
 
     def acquire(self) -> Connection:
         """The connection for the next attempt, which must `release` it."""
+        check_process()
         self._loop = self._loop or asyncio.get_running_loop()
         if self._loop is not asyncio.get_running_loop():
             raise RuntimeError("this AsyncClient belongs to another event loop: create one for each loop")
@@ -97,6 +99,8 @@ class Endpoints:
 
     async def close(self) -> None:
         self.is_closed = True
+        if is_forked():  # The connections are the parent's.
+            return
         self._retire_all()
         await self._close(list(self._retired))
 

@@ -3,9 +3,14 @@
 from collections.abc import Collection
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime
+from typing import Any
 
+from ._decode import decode
 from ._proto import common_pb2 as common
 from ._times import from_micros
+
+# The adapter manifest with which the JVM plugins and the Rust actors record the deletion of a durable state.
+STATE_DELETED = "cairn.state.deleted"
 
 
 @dataclass(frozen=True, slots=True)
@@ -15,6 +20,10 @@ class Payload:
     data: bytes
     manifest: str = ""
     serializer_id: int = 0
+
+    def decode(self) -> Any:
+        """The value of JSON or CBOR data, gzipped or not. Raises `ValueError` for anything else."""
+        return decode(self.data, self.serializer_id)
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,10 +51,22 @@ class Event:
     tags: frozenset[str]
     metadata: Payload | None
     time: datetime
+    """The start of 1970 if the event was migrated without a time."""
     writer_id: str
     write_first: int
     """The first sequence number of its atomic write."""
     deleted: bool
+
+    @property
+    def state_deleted(self) -> bool:
+        """Whether the event records that a durable state was deleted. It then has no data."""
+        return self.adapter_manifest == STATE_DELETED
+
+    def decode(self) -> Any:
+        """The value of JSON or CBOR data, gzipped or not. Raises `ValueError` for anything else."""
+        if self.state_deleted:
+            raise ValueError("the event deletes a durable state, so it has no value: check state_deleted first")
+        return decode(self.data, self.serializer_id)
 
 
 def encode_payload(payload: Payload | NewEvent | None) -> common.Payload | None:

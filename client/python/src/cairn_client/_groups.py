@@ -9,6 +9,7 @@ from ._endpoints import Endpoints
 from ._errors import UnknownOutcomeError
 from ._operation import Operation
 from ._proto import consumers_pb2 as api
+from ._settings import check_positive, check_text
 from ._times import to_micros
 
 type Start = Literal["beginning", "now"] | datetime
@@ -73,6 +74,7 @@ class AsyncGroups:
         parked_max: int | None = None,
     ) -> bool:
         """Creates a group. Returns False if it exists, and raises `ConflictError` if it has other settings."""
+        check_positive(ack_timeout=ack_timeout, attempts_max=attempts_max, parked_max=parked_max)
         settings = api.GroupSettings(
             tag=tag,
             persistence_id_prefix=prefix,
@@ -106,6 +108,7 @@ class AsyncGroups:
 
     async def retry(self, group: str, persistence_id: str | None = None) -> int:
         """Delivers the waiting events of one parked id again, or of all. Returns the number of ids that it released."""
+        check_text(persistence_id=persistence_id)
         request = api.RetryParkedRequest(group=group, persistence_id=persistence_id)
         return (await self._change("retry in", group).unary("Consumers/Retry", request, api.RetryParkedResponse)).released
 

@@ -19,6 +19,7 @@ from ._proto import common_pb2 as common
 
 PAUSE_SECONDS_MIN = 0.01
 PAUSE_SECONDS_MAX = 0.4
+ATTEMPT_SECONDS_MIN = 0.4
 WARNING_INTERVAL_SECONDS = 30
 # A node sends something on a live stream at least every 10 s.
 LIVE_SILENCE_SECONDS = 15
@@ -37,21 +38,31 @@ class Operation:
     """
 
     def __init__(
-        self, endpoints: Endpoints, description: str, kind: Literal["read", "command", "live"], extra_seconds: float = 0
+        self,
+        endpoints: Endpoints,
+        description: str,
+        kind: Literal["read", "command", "live"],
+        extra_seconds: float = 0,
+        started: float | None = None,
     ) -> None:
+        """The steps of one call share its timeout if they have the same `started`, a value of `time.monotonic`."""
         self.may_be_applied = False
         self._endpoints = endpoints
         self._description = description
         self._kind = kind
         self._extra_seconds = extra_seconds
         self._allowed = endpoints.settings.timeout + extra_seconds
-        self._reset(time.monotonic())
+        self._reset(started or time.monotonic())
 
     def progressed(self) -> None:
-        """Gives a stream new time. That starts at its next failure, because the application may hold it up until then."""
+        """Gives a stream new time. That starts with the wait that fails, because the application may hold it up until then."""
         self._reset(None)
         if self._kind == "live":
             self._allowed = math.inf
+
+    def extend(self, seconds: float) -> None:
+        """Allows for a transfer whose size has become known. Repeating it adds nothing."""
+        self._allowed = self._endpoints.settings.timeout + seconds
 
     async def unary[R: Message](self, method: str, request: Message, response: type[R]) -> R:
         while True:
@@ -67,11 +78,10 @@ class Operation:
                 raise self._error(common.Failure(message="the client is closed"))
             connection = self._endpoints.acquire()
             try:
-                seconds = min(self._attempt_seconds, max(self._remaining(), PAUSE_SECONDS_MAX))
-                silence = max(seconds, LIVE_SILENCE_SECONDS) if self._kind == "live" else seconds
-                await Attempt(self._endpoints, connection, seconds, silence).connect()
+                await Attempt(self._endpoints, connection, self._limited(self._attempt_seconds), self._silence).connect()
                 is_sent = True
-                yield Attempt(self._endpoints, connection, seconds + self._extra_seconds, silence)
+                seconds = self._limited(self._attempt_seconds + self._extra_seconds)
+                yield Attempt(self._endpoints, connection, seconds, self._silence)
                 return
             except AttemptError as error:
                 pause = self._pause_after(error, connection, is_sent)
@@ -90,9 +100,16 @@ class Operation:
     def _remaining(self) -> float:
         return self._allowed if self._started is None else self._started + self._allowed - time.monotonic()
 
+    def _limited(self, seconds: float) -> float:
+        return min(seconds, max(self._remaining(), PAUSE_SECONDS_MIN))
+
+    def _silence(self) -> float:
+        """How long a stream may take for its next message."""
+        return self._limited(max(self._attempt_seconds, LIVE_SILENCE_SECONDS if self._kind == "live" else 0))
+
     def _pause_after(self, error: AttemptError, connection: Connection, is_sent: bool) -> float:
         failure, now = error.failure, time.monotonic()
-        self._started = self._started or now
+        self._started = self._started or now - (self._silence() if error.timed_out else 0)
         if error.is_final:
             self.may_be_applied = False
         elif is_sent and self._kind == "command" and failure.applied != common.APPLIED_NO:
@@ -113,7 +130,8 @@ class Operation:
 
         pause = max(random.uniform(self._pause / 2, self._pause), failure.retry_after_millis / 1000)
         self._pause = min(2 * self._pause, PAUSE_SECONDS_MAX)
-        if pause >= self._remaining():
+        # An attempt that is too short to succeed would only leave a command's outcome in doubt.
+        if pause + min(ATTEMPT_SECONDS_MIN, self._endpoints.settings.timeout / 10) >= self._remaining():
             context = f"gave up after {now - self._started:.1f} s; last error from {connection.address}: "
             raise self._error(failure, context) from None
         if self._allowed == math.inf and now >= self._next_warning and not self._endpoints.is_closed:

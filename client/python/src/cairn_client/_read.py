@@ -1,27 +1,13 @@
 """Reads a range of one journal, and resumes after the last event if the stream breaks."""
 
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing
+from collections.abc import AsyncGenerator
 
 from ._endpoints import Endpoints
 from ._events import Event, decode_event
-from ._failures import refused
+from ._failures import interrupted, refused
 from ._operation import Operation
 from ._proto.common_pb2 import REASON_GONE
 from ._proto.streams_pb2 import ReadRequest, ReadResponse
-
-
-class Reading:
-    """The events of a read, for one `async for`."""
-
-    def __init__(self, pages: AsyncGenerator[list[Event]]) -> None:
-        self._pages = pages
-
-    async def __aiter__(self) -> AsyncIterator[Event]:
-        async with aclosing(self._pages):
-            async for page in self._pages:
-                for event in page:
-                    yield event
 
 
 async def pages(endpoints: Endpoints, request: ReadRequest) -> AsyncGenerator[list[Event]]:
@@ -29,6 +15,7 @@ async def pages(endpoints: Endpoints, request: ReadRequest) -> AsyncGenerator[li
     has_delivered, hidden_to = False, 0
     while True:
         async with operation.attempt() as attempt, attempt.stream("Streams/Read", request, ReadResponse) as responses:
+            state = None
             async for response in responses:
                 if response.HasField("state"):
                     state = response.state
@@ -43,6 +30,8 @@ async def pages(endpoints: Endpoints, request: ReadRequest) -> AsyncGenerator[li
                     yield [decode_event(request.persistence_id, stored) for stored in response.events]
                     if not _narrow(request, response, highest):
                         return
+            if state is None:
+                raise interrupted("the node ended the stream early")
             return
 
 

@@ -11,6 +11,7 @@ from typing import TypedDict, Unpack
 DEFAULT_ENDPOINTS = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103"
 ENDPOINT = re.compile(r"(?:(?P<scheme>https?)://)?(?P<address>(?:[\w.-]+|\[[0-9A-Fa-f:.]+\]):(?P<port>[0-9]{1,5}))/?")
 SECONDS_PER_UNIT = frozendict(ms=0.001, s=1, m=60, h=3600, d=86400)
+TIMEOUT_SECONDS_MAX = 365 * 86400
 
 type File = str | os.PathLike[str]
 
@@ -45,6 +46,10 @@ class Settings:
 def resolve(endpoints: str | Sequence[str] | None, **options: Unpack[Options]) -> Settings:
     if unknown := options.keys() - Options.__optional_keys__:
         raise TypeError(f"unknown option {min(unknown)}: use one of {', '.join(sorted(Options.__optional_keys__))}")
+    check_text(**options)
+    for name in ("tls", "allow_plaintext_token"):
+        if not isinstance(value := options.get(name), bool | None):
+            raise TypeError(f"{name} is {value!r}: use True or False")
     addresses, has_https = _endpoints(endpoints)
 
     ca = _path(options.get("tls_ca") or _variable("TLS_CA"))
@@ -68,6 +73,22 @@ def resolve(endpoints: str | Sequence[str] | None, **options: Unpack[Options]) -
         raise ValueError("the token would be sent in plain text: turn on TLS, or set allow_plaintext_token")
 
     return Settings(addresses, _timeout(options.get("timeout")), tls, ca, cert, key, server_name, token, _path(token_file))
+
+
+def check_text(**arguments: object) -> None:
+    """Empty text would be taken for the default."""
+    for name, value in arguments.items():
+        if value == "":
+            raise ValueError(f"{name} is empty: pass a value, or leave it out")
+
+
+def check_positive(**arguments: float | None) -> None:
+    """The node checks the exact range, but takes 0 for the default."""
+    for name, value in arguments.items():
+        if isinstance(value, bool) or not isinstance(value, int | float | None):
+            raise TypeError(f"{name} is {value!r}: use a number")
+        if value is not None and not 0 < value < math.inf:
+            raise ValueError(f"{name} is {value}: use a positive, finite number, or leave it out")
 
 
 def _variable(name: str) -> str | None:
@@ -116,6 +137,7 @@ def _timeout(seconds: float | None) -> float:
         if not re.fullmatch(f"(?:{part})+", text):
             raise ValueError(f"CAIRN_DEADLINE is {text!r}: use a duration such as 30s or 500ms")
         seconds = sum(float(number) * SECONDS_PER_UNIT[unit] for number, unit in re.findall(part, text))
-    if not 0 < seconds < math.inf:
-        raise ValueError(f"the timeout is {seconds}: use a positive, finite number of seconds")
+    check_positive(timeout=seconds)
+    if seconds > TIMEOUT_SECONDS_MAX:
+        raise ValueError(f"timeout is {seconds} seconds: use at most a year")
     return seconds

@@ -2,8 +2,10 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from typing import Any
 
 from ._attempt import Attempt
+from ._decode import decode
 from ._endpoints import Endpoints
 from ._events import Payload, decode_payload
 from ._failures import AttemptError, interrupted
@@ -15,7 +17,7 @@ from ._proto.streams_pb2 import SaveSnapshotRequest, SnapshotHeader
 UNBOUNDED = 2**63 - 1
 SNAPSHOT_BYTES_MAX = 256 << 20
 CHUNK_BYTES = 512 << 10
-# The slowest upload that does not time out.
+# The slowest transfer that does not time out.
 BYTES_PER_SECOND_MIN = 2 << 20
 
 
@@ -31,6 +33,10 @@ class Snapshot:
     metadata: Payload | None
     timestamp: int
     """In milliseconds since the Unix epoch, unless another client saved it with a unit of its own."""
+
+    def decode(self) -> Any:
+        """The value of JSON or CBOR data, gzipped or not. Raises `ValueError` for anything else."""
+        return decode(self.data, self.serializer_id)
 
 
 def up_to(sequence_number: int | None) -> SnapshotCriteria:
@@ -74,6 +80,7 @@ async def load(endpoints: Endpoints, request: LoadRequest) -> Snapshot | None:
         async with operation.attempt() as attempt, attempt.stream("Snapshots/Load", request, LoadResponse) as responses:
             if (first := await anext(responses, None)) is None:
                 return None
+            operation.extend(first.snapshot.bytes_total / BYTES_PER_SECOND_MIN)
             info, data = first.snapshot, b"".join([response.data async for response in responses])
             if len(data) != info.bytes_total:
                 raise interrupted("the node ended the stream early")

@@ -24,7 +24,7 @@ class Page:
         return iter(self.events)
 
 
-async def pages(endpoints: Endpoints, request: SubscribeRequest) -> AsyncGenerator[Page]:
+async def pages(endpoints: Endpoints, request: SubscribeRequest) -> AsyncGenerator[list[Page]]:
     operation = Operation(endpoints, "subscription", "read" if request.current else "live")
     while True:
         async with operation.attempt() as attempt, attempt.stream("Streams/Subscribe", request, SubscribeResponse) as responses:
@@ -34,7 +34,7 @@ async def pages(endpoints: Endpoints, request: SubscribeRequest) -> AsyncGenerat
                 if page := writes.add(response):
                     operation.progressed()
                     request.offset = page.offset
-                    yield page
+                    yield [page]
                     if request.current and page.caught_up:
                         return
             raise interrupted("the node ended the stream early")
