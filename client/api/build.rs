@@ -3,9 +3,20 @@
 use std::path::Path;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files =
-        ["common", "journal", "snapshot", "streams", "cluster", "addresses", "erasure", "backup", "consumers", "maintenance"]
-            .map(|name| format!("cairn/v1/{name}.proto"));
+    let files = [
+        "common",
+        "journal",
+        "snapshot",
+        "streams",
+        "cluster",
+        "addresses",
+        "erasure",
+        "backup",
+        "consumers",
+        "maintenance",
+        "sources",
+    ]
+    .map(|name| format!("cairn/v1/{name}.proto"));
     for file in &files {
         println!("cargo:rerun-if-changed=proto/{file}");
     }

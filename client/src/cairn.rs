@@ -2,6 +2,7 @@
 
 mod groups;
 mod positions;
+pub(crate) mod sources;
 mod write_batch;
 
 use std::path::PathBuf;

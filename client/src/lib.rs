@@ -60,12 +60,13 @@ mod write;
 mod writer;
 
 pub use bytes::Bytes;
+pub use cairn::sources::{Conversion, SourceInfo, Unconvertible};
 pub use cairn::{Builder, Cairn};
 pub use cairn_api::{Freshness, HighestReply, Listing, SnapshotInfo, v1};
 pub use cairn_machine::{
     Beginning, Criteria, DeleteMarks, DeleteReply, Event, Invalid, NodeId, OffsetFilter, Origin, Payload, PersistenceId,
-    Position, Refusal, RepairMarks, SaveNumber, SaveReply, SequenceNumber, ShardId, Slice, StoredEvent, Timestamp, TooMany,
-    WriteOutcome, WriteReply, WriterEpoch, WriterId,
+    Position, Refusal, RepairMarks, SaveNumber, SaveReply, SequenceNumber, ShardId, Slice, Source, SourceKind, SourceOffsets,
+    StoredEvent, Timestamp, TooMany, WriteOutcome, WriteReply, WriterEpoch, WriterId,
 };
 pub use cluster::Cluster;
 pub use consume::{Batch, ConsumeRequest, ConsumedJournal, Consumer};

@@ -119,6 +119,9 @@ pub struct ImportedWrite {
     pub origins: Vec<Origin>,
     /// The events that are deleted in the same step, so that no reader sees them. The default deletes none.
     pub marks: DeleteMarks,
+    /// The offsets that the atomic writes had in their source, for [`Cairn::convert_offset`](crate::Cairn::convert_offset). They need
+    /// origins, and the grant `import` on every id.
+    pub source: Option<cairn_machine::SourceOffsets>,
 }
 
 /// The error of [`Cairn::write_owned`](crate::Cairn::write_owned), which returns the write to the caller.

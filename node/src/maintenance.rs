@@ -1,10 +1,11 @@
-//! What operators do to stored events: [`repair`] of one journal, and the scans [`stats`] and [`prune`].
+//! What operators do to stored events: [`repair`] of one journal, the offsets of their [`sources`], and the scans [`stats`] and [`prune`].
 //!
 //! The scans use the reads of a recovery, a page at a time. So they hold no lock or view that could delay a write, and their memory does
 //! not depend on the number of journals.
 
 pub(crate) mod prune;
 pub(crate) mod repair;
+pub(crate) mod sources;
 pub(crate) mod stats;
 mod usage;
 

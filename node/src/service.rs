@@ -30,6 +30,7 @@ mod pipeline;
 mod save_snapshot;
 pub(crate) mod server;
 mod snapshots;
+mod sources;
 mod streams;
 
 /// The caller of an RPC.

@@ -144,7 +144,7 @@ pub(crate) fn next_rows(view: &dyn KeyspaceView, from: &[u8]) -> Result<Vec<Row>
     };
     let (skipped_from, skipped_to) = (Family::Time.start(), Family::Time.end());
     let rows = if from < &skipped_from[..] { scan(from, &skipped_from)? } else { Vec::new() };
-    if rows.is_empty() { scan(from.max(&skipped_to[..]), &Family::Audit.end()) } else { Ok(rows) }
+    if rows.is_empty() { scan(from.max(&skipped_to[..]), &Family::SourceOffset.end()) } else { Ok(rows) }
 }
 
 fn next_frame(

@@ -18,11 +18,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use cairn_machine::{
     AuditEntry, AuditKey, Batch, Beginning, Command, DecodeError, Head, JournalId, PersistenceId, Position, Repair, SaveId,
-    SequenceNumber, SnapshotRecord, StoredWrite, TaggedEvent,
+    SequenceNumber, SnapshotRecord, SourceId, StoredWrite, TaggedEvent,
 };
 use indexmap::IndexMap;
 
 use crate::heads::{HeadTable, PartId, Slot, SlotId};
+use crate::keys::source_offset::{self, Run};
 use crate::keys::tag::Tagged;
 use crate::seeded::Seeded;
 pub(crate) use arena::{Arena, Chain};
@@ -79,6 +80,8 @@ pub(crate) struct Memtable {
     pub(crate) dropped_saves: BTreeMap<(JournalId, SaveId), u32>,
     pub(crate) repairs: BTreeMap<(JournalId, SequenceNumber), Repair>,
     pub(crate) audit_trail: BTreeMap<AuditKey, AuditEntry>,
+    /// By position.
+    pub(crate) source_offsets: BTreeMap<SourceId, Vec<Run>>,
     /// Permanent deletions, by journal.
     pub(crate) removals: BTreeMap<JournalId, Removal>,
     /// The total sequence numbers that these removals cover.
@@ -103,6 +106,7 @@ impl Memtable {
             dropped_saves: BTreeMap::new(),
             repairs: BTreeMap::new(),
             audit_trail: BTreeMap::new(),
+            source_offsets: BTreeMap::new(),
             removals: BTreeMap::new(),
             numbers_removed: 0,
             bytes: 0,
@@ -245,6 +249,11 @@ impl Memtable {
     pub(crate) fn put_audit_entry(&mut self, entry: AuditEntry) {
         self.bytes += ROW_BYTES;
         self.audit_trail.insert(entry.key(), entry);
+    }
+
+    pub(crate) fn map_offset(&mut self, source: SourceId, offset: i64, position: Position) {
+        self.bytes += 2 * size_of::<Run>();
+        source_offset::push(self.source_offsets.entry(source).or_default(), offset, position);
     }
 
     /// Whether flushing it makes earlier rows reclaimable.

@@ -29,6 +29,7 @@ mod read;
 pub mod readiness;
 pub mod reply;
 pub mod snapshot;
+mod source;
 mod status;
 mod subscribe;
 pub mod wire;

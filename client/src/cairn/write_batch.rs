@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use cairn_api::v1::pipeline_request::{Request, request};
 use cairn_api::v1::pipeline_response::response;
-use cairn_api::v1::{ImportRequest, PipelineRequest, PipelinedWrite};
+use cairn_api::v1::{ImportRequest, PipelineRequest, PipelinedWrite, SourcedImportRequest};
 use cairn_machine::limits::{PIPELINE_MESSAGE_REQUESTS_MAX, WRITE_BYTES_MAX};
-use cairn_machine::{DeleteMarks, Origin, Refusal, Slice, WriteReply, check_size};
+use cairn_machine::{DeleteMarks, Origin, Refusal, Slice, SourceOffsets, WriteReply, check_size};
 use prost::Message;
 
 use super::Cairn;
@@ -23,7 +23,7 @@ use crate::transport::pipeline::Body;
 use crate::write::{ImportedWrite, Write, premature_conflict, reply_to_write};
 
 /// A write, with what an import adds to it.
-type Part<'a> = (&'a Write, &'a [Origin], DeleteMarks);
+type Part<'a> = (&'a Write, &'a [Origin], DeleteMarks, Option<&'a SourceOffsets>);
 
 impl Cairn {
     /// Sends writes for journals of one shard in one message, and returns a reply for each. If any of them gets no reply, all
@@ -46,7 +46,7 @@ impl Cairn {
     /// [`Error::Invalid`], if the journals belong to different shards, an atomic write exceeds a limit, or the batch has more
     /// than 1,024 writes or more bytes than one write may have.
     pub async fn write_batch(&self, writes: &[Write]) -> Result<Vec<WriteReply>, Error> {
-        self.send_batch(&Vec::from_iter(writes.iter().map(|write| (write, &[][..], DeleteMarks::default())))).await
+        self.send_batch(&Vec::from_iter(writes.iter().map(|write| (write, &[][..], DeleteMarks::default(), None)))).await
     }
 
     /// Like [`Cairn::write_batch`], but can give each event its original time and writer, and store events as deleted. An origin
@@ -57,8 +57,10 @@ impl Cairn {
     ///
     /// Also [`Error::Invalid`] for a time in the future, and [`Error::Unsafe`] while a member is too old.
     pub async fn import_batch(&self, writes: &[ImportedWrite]) -> Result<Vec<WriteReply>, Error> {
-        self.send_batch(&Vec::from_iter(writes.iter().map(|imported| (&imported.write, &imported.origins[..], imported.marks))))
-            .await
+        self.send_batch(&Vec::from_iter(
+            writes.iter().map(|imported| (&imported.write, &imported.origins[..], imported.marks, imported.source.as_ref())),
+        ))
+        .await
     }
 
     async fn send_batch(&self, batch: &[Part<'_>]) -> Result<Vec<WriteReply>, Error> {
@@ -130,12 +132,20 @@ async fn send(
     let request = |(request_id, body): (u64, &Body)| {
         let write = PipelinedWrite::decode(Bytes::from_owner(body.clone())).expect("the bytes encode a validated write");
         let kind = match batch[request_id as usize] {
-            (_, [], marks) if marks == DeleteMarks::default() => request::Kind::Write(write),
-            (_, origins, marks) => {
+            (_, [], marks, None) if marks == DeleteMarks::default() => request::Kind::Write(write),
+            (_, origins, marks, source) => {
                 let origins = origins.iter().map(Into::into).collect();
                 let [deleted_to, removed_to, skipped] =
                     [marks.deleted_to, marks.removed_to, marks.skipped].map(|to| to.to_wire());
-                request::Kind::Import(Box::new(ImportRequest { write: Some(write), origins, deleted_to, removed_to, skipped }))
+                let import = ImportRequest { write: Some(write), origins, deleted_to, removed_to, skipped };
+                match source {
+                    None => request::Kind::Import(Box::new(import)),
+                    Some(SourceOffsets { source, offsets }) => request::Kind::SourcedImport(Box::new(SourcedImportRequest {
+                        import: Some(import),
+                        source: Some(source.into()),
+                        offsets: offsets.clone(),
+                    })),
+                }
             }
         };
         Request { request_id, kind: Some(kind) }

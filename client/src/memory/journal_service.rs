@@ -200,6 +200,9 @@ impl JournalService {
     fn response_to(&self, request: Option<request::Kind>) -> Result<response::Kind, RequestError> {
         Ok(match request {
             Some(request::Kind::Write(request)) => response::Kind::Write(self.execute_write(request)?),
+            Some(request::Kind::SourcedImport(_)) => {
+                return Err(Failure::new(v1::Reason::Invalid, "a cluster in memory stores no source offsets").into());
+            }
             Some(request::Kind::Import(request)) => response::Kind::Write(self.execute_write(*request)?),
             Some(request::Kind::Claim(request)) => response::Kind::Claim(self.execute_claim(request)?),
             Some(request::Kind::Highest(request)) => response::Kind::Highest(self.read_highest(request)?),

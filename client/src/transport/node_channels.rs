@@ -25,6 +25,7 @@ use cairn_api::v1::journal_client::JournalClient;
 use cairn_api::v1::maintenance_client::MaintenanceClient;
 use cairn_api::v1::pipeline_response::response;
 use cairn_api::v1::snapshots_client::SnapshotsClient;
+use cairn_api::v1::sources_client::SourcesClient;
 use cairn_api::v1::streams_client::StreamsClient;
 use cairn_api::v1::{Reason, ShortAnswer, StatusRequest, StatusResponse};
 use cairn_api::{MESSAGE_BYTES_MAX, OPEN_TIMEOUT_METADATA, STATUS_OF_METADATA};
@@ -257,6 +258,10 @@ impl Node {
 
     pub(crate) fn maintenance(&self) -> MaintenanceClient<RpcChannel> {
         MaintenanceClient::new(self.streams.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    pub(crate) fn sources(&self) -> SourcesClient<RpcChannel> {
+        SourcesClient::new(self.streams.clone())
     }
 
     pub(crate) fn erasure(&self) -> ErasureClient<RpcChannel> {

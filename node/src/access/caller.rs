@@ -173,6 +173,17 @@ impl Grants<'_> {
         self.0.as_ref().map_or(Ok(()), |(call, principal)| call.check(principal, access, id.as_str()))
     }
 
+    /// Checks that the caller may change what the offsets of a source convert to, which concerns every reader.
+    pub(crate) fn check_sources(&self) -> Result<(), Failure> {
+        match &self.0 {
+            Some((call, principal)) if !principal.prefixes(Access::Import).contains("") => {
+                let lack = "has no `import` grant for every persistence id, which source offsets need";
+                Err(call.gate.denied(principal, call.uri.path(), lack, None))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// The principal's name, unless the caller is anonymous.
     pub(crate) fn name(&self) -> Option<&str> {
         self.0.as_ref().filter(|(_, principal)| !principal.is_anonymous()).map(|(_, principal)| principal.name.as_str())

@@ -43,6 +43,7 @@ impl Access {
     pub(super) fn of_command(command: &Command) -> Self {
         match command {
             Command::Write(write) if write.has_origins() => Self::Import,
+            Command::SourcedWrite(_) | Command::MarkSource(_) => Self::Import,
             Command::Write(_) | Command::Claim(_) => Self::Write,
             Command::SnapshotChunk(_) | Command::AbortUpload(_) | Command::SaveSnapshot(_) => Self::Write,
             Command::DeleteTo(_) | Command::DeleteSnapshot(_) | Command::DeleteSnapshots(_) => Self::Delete,
@@ -54,7 +55,7 @@ impl Access {
 
     /// Passes each grant that a command needs to `check`.
     pub(crate) fn check_command<E>(command: &Command, check: impl Fn(Self) -> Result<(), E>) -> Result<(), E> {
-        if matches!(command, Command::Write(write) if write.marks.is_some()) {
+        if command.as_write().is_some_and(|write| write.marks.is_some()) {
             check(Self::Delete)?;
         }
         check(Self::of_command(command))

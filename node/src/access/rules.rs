@@ -59,6 +59,9 @@ pub(super) fn rule_of(path: &str) -> Option<Rule> {
         ("cairn.v1.Streams", "Read" | "Subscribe") => Stream(Need::Prefix(Read)),
         ("cairn.v1.Streams", "OffsetAt") => Unary(Need::Prefix(Read)),
         ("cairn.v1.Streams", "SaveSnapshot") => Unary(Need::Prefix(Write)),
+        ("cairn.v1.Sources", "Import" | "Mark") => Unary(Need::Prefix(Import)),
+        ("cairn.v1.Sources", "List" | "Convert") => Unary(Need::Prefix(Read)),
+        ("cairn.v1.Sources", "Pin") => Unary(Need::Role(Role::Admin)),
         ("cairn.v1.Consumers", "Consume") => Stream(Need::Prefix(Read)),
         // It shows only what the caller may see.
         ("cairn.v1.Consumers", "List") => Unary(Need::Principal),

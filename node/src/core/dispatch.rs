@@ -20,10 +20,7 @@ pub(crate) const OUTCOMES_MAX: usize = 4096;
 
 /// A command of a stream, with the id of its response.
 pub(crate) fn item(request_id: u64, command: Command) -> Item {
-    let outcomes = match &command {
-        Command::Write(write) => write.atomic_writes.len().max(1),
-        _ => 1,
-    };
+    let outcomes = command.as_write().map_or(1, |write| write.atomic_writes.len().max(1));
     Item { ticket: Ticket { request_id, outcomes }, bytes: command.encoded_len(), command }
 }
 
@@ -60,7 +57,7 @@ impl Gate<'_> {
         // A committed command must be applied, so limits are enforced here and never later.
         command.check()?;
         self.shard.admit_version(command)?;
-        if let Command::Write(write) = command
+        if let Some(write) = command.as_write()
             && write.has_origins()
         {
             let now = self.core.clock.now();
@@ -68,10 +65,11 @@ impl Gate<'_> {
         }
         let grows = match command {
             Command::Write(write) => !write.atomic_writes.is_empty(),
-            Command::SnapshotChunk(_) | Command::SaveSnapshot(_) => true,
+            Command::SourcedWrite(_) | Command::SnapshotChunk(_) | Command::SaveSnapshot(_) => true,
             Command::Revise(revise) => matches!(revise.revision, Revision::Repair(Repair { content: Some(_), .. })),
             Command::Claim(_)
             | Command::AbortUpload(_)
+            | Command::MarkSource(_)
             | Command::DeleteTo(_)
             | Command::DeleteSnapshot(_)
             | Command::DeleteSnapshots(_)

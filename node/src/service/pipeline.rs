@@ -206,6 +206,10 @@ impl Inbound {
         let command = match kind {
             Some(Kind::Write(write)) => Command::Write(decoder.decode(write)?),
             Some(Kind::Import(import)) => Command::Write(decoder.decode_import(*import)?),
+            Some(Kind::SourcedImport(import)) => {
+                grants.check_sources()?;
+                Command::SourcedWrite(Box::new((*import).try_into()?))
+            }
             Some(Kind::Claim(claim)) => Command::Claim(Claim::try_from(claim)?),
             Some(Kind::DeleteTo(delete)) => Command::DeleteTo(delete.try_into()?),
             Some(Kind::Save(save)) => Command::SaveSnapshot(Box::new((*save).try_into()?)),

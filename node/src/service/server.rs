@@ -12,6 +12,7 @@ use cairn_api::v1::erasure_server::ErasureServer;
 use cairn_api::v1::journal_server::JournalServer;
 use cairn_api::v1::maintenance_server::MaintenanceServer;
 use cairn_api::v1::snapshots_server::SnapshotsServer;
+use cairn_api::v1::sources_server::SourcesServer;
 use cairn_api::v1::streams_server::StreamsServer;
 use cairn_api::v1::{Failure, Reason};
 use cairn_api::{CLUSTER_ID_METADATA, MESSAGE_BYTES_MAX, SHARDS_METADATA};
@@ -29,6 +30,7 @@ use super::consumers::ConsumersService;
 use super::journal::JournalService;
 use super::maintenance::MaintenanceService;
 use super::snapshots::SnapshotsService;
+use super::sources::SourcesService;
 use super::streams::StreamsService;
 use crate::access::{AccessLayer, Rechecked};
 use crate::core::Core;
@@ -113,6 +115,7 @@ pub(crate) fn spawn(
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
         )
+        .add_service(SourcesServer::new(SourcesService { core: Arc::clone(&core) }).max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(ConsumersServer::new(ConsumersService { core: Arc::clone(&core) }))
         .add_service(
             MaintenanceServer::new(MaintenanceService { core: Arc::clone(&core) }).max_decoding_message_size(MESSAGE_BYTES_MAX),

@@ -191,3 +191,14 @@ async fn import_with_delete_marks_also_needs_the_delete_grant() {
         assert_eq!(is_refused, !is_allowed, "{token}: {response:?}");
     }
 }
+
+#[tokio::test]
+async fn importer_of_every_id_stores_source_offsets_but_deletes_nothing() {
+    let secured = Secured::start(1, 1, &policy(&[("importer", "import = ['']")])).await;
+    let mut request = crate::sources::import_request("a");
+    secured.unary::<v1::WriteResponse>("importer", "Sources/Import", &request).await.unwrap();
+    let mark = v1::MarkSourceRequest { source: request.source.clone(), mark: Some(v1::mark_source_request::Mark::CopiedTo(1)) };
+    secured.unary::<()>("importer", "Sources/Mark", &mark).await.unwrap();
+    request.import = Some(crate::import::deleted_request("a", 4, 4));
+    assert_eq!(secured.unary::<()>("importer", "Sources/Import", &request).await.unwrap_err().reason(), v1::Reason::Denied);
+}

@@ -37,6 +37,7 @@ mod save_snapshot;
 mod serving;
 mod shutdown;
 mod slow_links;
+mod sources;
 mod streams;
 mod stress;
 mod subscribe;

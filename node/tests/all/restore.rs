@@ -387,3 +387,15 @@ async fn restore_that_loses_power_at_any_sync_never_starts_with_part_of_the_data
     }
     assert!(refusals >= 5, "only {refusals} steps were interrupted");
 }
+
+#[tokio::test]
+async fn source_offsets_convert_in_a_restored_cluster() {
+    let root = tempfile::tempdir().expect("a temporary directory");
+    let mut old = single_node_in(&root.path().join("old")).await;
+    let (cairn, source) = (client(&old).await, crate::sources::source("old"));
+    crate::sources::import(&cairn, &source, 1..=6).await;
+    cairn.record_copied(&source, 6).await.expect("is recorded");
+    old.kill(1);
+    let new = start(&salvage(&[root.path().join("old")], &root.path().join("new")).await.expect("restores")).await;
+    assert_eq!(crate::sources::continued(&client(&new).await, None, 4).await, Ok(vec![5, 6]));
+}

@@ -109,6 +109,8 @@ fn cut_at_nul(command: &Command) -> Command {
     let mut command = command.clone();
     let persistence_id = match &mut command {
         Command::Write(command) => &mut command.persistence_id,
+        Command::SourcedWrite(command) => &mut command.write.persistence_id,
+        Command::MarkSource(command) => &mut command.key,
         Command::Claim(command) => &mut command.persistence_id,
         Command::DeleteTo(command) => &mut command.persistence_id,
         Command::SnapshotChunk(command) => &mut command.persistence_id,

@@ -22,6 +22,7 @@ fn import(number: u64) -> ImportedWrite {
         atomic_writes: vec![vec![Event { sequence_number: SequenceNumber(number), ..Event::default() }]],
     };
     ImportedWrite {
+        source: None,
         write,
         marks: DeleteMarks::default(),
         origins: vec![Origin { timestamp: Some(time_of(number)), writer: WriterId::new("original").ok() }],

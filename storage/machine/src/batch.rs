@@ -8,7 +8,7 @@ use crate::ids::Timestamp;
 
 /// The newest state machine version that this build applies. Version 2 added imports, [records](crate::PutRecord),
 /// [repairs and undeletes](crate::Revise), and the [audit trail](crate::Audit).
-pub const STATE_MACHINE_VERSION: u16 = 2;
+pub const STATE_MACHINE_VERSION: u16 = 3;
 
 /// The commands of one Raft entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

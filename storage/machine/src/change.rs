@@ -9,6 +9,7 @@ use crate::ids::{JournalId, PersistenceId, Position, SaveId, SaveNumber, Sequenc
 use crate::newest::Newest;
 use crate::repair::{AuditEntry, Repair};
 use crate::reply::Reply;
+use crate::source::{SourceId, SourceState};
 
 /// The result of one command: its reply, and the state changes that it causes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,6 +91,22 @@ pub enum Change {
     },
     /// Adds an entry to the audit trail.
     PutAuditEntry(AuditEntry),
+    /// Sets the state of a source, or adds the next source.
+    PutSource {
+        /// The source.
+        id: SourceId,
+        /// Its new state.
+        state: Box<SourceState>,
+    },
+    /// Maps an offset of a source, which is not below any that was mapped before.
+    MapOffset {
+        /// The source.
+        id: SourceId,
+        /// The offset of an atomic write.
+        offset: i64,
+        /// The position of that write's last event.
+        position: Position,
+    },
 }
 
 /// A journal's metadata: everything that the state machine knows about it without reading its events.
@@ -240,6 +257,8 @@ pub struct ShardState {
     pub version: u16,
     /// At most [`crate::limits::RECORDS_MAX`].
     pub records: BTreeMap<PersistenceId, Bytes>,
+    /// By [`SourceId`]. At most [`crate::limits::SOURCES_MAX`].
+    pub sources: Vec<SourceState>,
 }
 
 impl Default for ShardState {
@@ -251,6 +270,7 @@ impl Default for ShardState {
             chain: 0,
             version: 1,
             records: BTreeMap::new(),
+            sources: Vec::new(),
         }
     }
 }
@@ -273,7 +293,12 @@ impl ShardState {
             // Copied, so that it does not keep its log entry in memory.
             Change::PutRecord { key, value: Some(value) } => _ = self.records.insert(key.clone(), Bytes::copy_from_slice(value)),
             Change::PutRecord { key, value: None } => _ = self.records.remove(key),
+            Change::PutSource { id, state } => match self.sources.get_mut(usize::from(id.0)) {
+                Some(known) => known.clone_from(state),
+                None => self.sources.push(SourceState::clone(state)),
+            },
             Change::Head { .. }
+            | Change::MapOffset { .. }
             | Change::PutSnapshot(_)
             | Change::DropSnapshot { .. }
             | Change::PutChunk { .. }

@@ -10,12 +10,17 @@ use crate::limits::{
     WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX,
 };
 use crate::repair::{Audit, Revise};
+use crate::source::{MarkSource, SourcedWrite};
 
 /// A state machine command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Stores atomic writes of one journal.
     Write(Write),
+    /// Stores migrated atomic writes with the offsets that they had in their source.
+    SourcedWrite(Box<SourcedWrite>),
+    /// Records a fact about a source.
+    MarkSource(Box<MarkSource>),
     /// Makes its sender the writer of a journal.
     Claim(Claim),
     /// Deletes events up to a sequence number.
@@ -44,6 +49,8 @@ impl Command {
     pub fn persistence_id(&self) -> &PersistenceId {
         match self {
             Self::Write(write) => &write.persistence_id,
+            Self::SourcedWrite(sourced) => &sourced.write.persistence_id,
+            Self::MarkSource(mark) => &mark.key,
             Self::Claim(claim) => &claim.persistence_id,
             Self::DeleteTo(delete) => &delete.persistence_id,
             Self::SnapshotChunk(chunk) => &chunk.persistence_id,
@@ -57,10 +64,21 @@ impl Command {
         }
     }
 
+    /// The write that it makes, with or without source offsets.
+    #[must_use]
+    pub fn as_write(&self) -> Option<&Write> {
+        match self {
+            Self::Write(write) => Some(write),
+            Self::SourcedWrite(sourced) => Some(&sourced.write),
+            _ => None,
+        }
+    }
+
     /// The oldest state machine version that applies the command.
     #[must_use]
     pub fn version(&self) -> u16 {
         match self {
+            Self::SourcedWrite(_) | Self::MarkSource(_) => 3,
             Self::Write(write) if write.is_import() => 2,
             Self::PutRecord(_) | Self::Revise(_) | Self::Audit(_) => 2,
             _ => 1,
@@ -87,6 +105,11 @@ impl Command {
                     if write.is_import() { IMPORT_BYTES_MAX } else { WRITE_BYTES_MAX },
                 )
             }
+            Self::SourcedWrite(sourced) => {
+                sourced.check()?;
+                check_size("bytes of a write", self.encoded_len(), IMPORT_BYTES_MAX)
+            }
+            Self::MarkSource(mark) => mark.source.check(),
             Self::Claim(claim) if claim.writer.is_empty() => Err(Invalid::WriterId { reason: "must not be empty in a claim" }),
             Self::Claim(_) | Self::AbortUpload(_) => Ok(()),
             Self::DeleteTo(delete) => check_range(delete.to),
@@ -155,7 +178,7 @@ impl Write {
         self.marks.is_some() || self.has_origins()
     }
 
-    fn check(&self) -> Result<(), Invalid> {
+    pub(crate) fn check(&self) -> Result<(), Invalid> {
         if let Some(marks) = &self.marks {
             check_range(marks.deleted_to.max(marks.skipped))?;
             if marks.removed_to > marks.deleted_to {

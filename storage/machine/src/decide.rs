@@ -14,6 +14,7 @@ mod fencing;
 mod record;
 mod revise;
 mod snapshot;
+mod source;
 mod write;
 
 pub(crate) use write::digest_of;
@@ -62,6 +63,8 @@ pub fn decide_into<V: View>(view: &V, command: &Command, moment: Timestamp, buff
     let with_upload_gc = |deletion| snapshot::with_idle_uploads_dropped(view.shard(), deletion, moment);
     match command {
         Command::Write(command) => write::decide(view, command, moment, buffers),
+        Command::SourcedWrite(command) => source::decide_write(view, command, moment, buffers),
+        Command::MarkSource(command) => Ok(source::decide_mark(view.shard(), command)),
         Command::Claim(command) => claim::decide(view, command),
         Command::DeleteTo(command) => delete::decide(view, command).map(with_upload_gc),
         Command::SnapshotChunk(command) => snapshot::decide_chunk(view, command, moment),

@@ -32,6 +32,7 @@ mod prefetch;
 mod repair;
 mod reply;
 mod slice;
+mod source;
 mod view;
 
 pub use batch::{Batch, STATE_MACHINE_VERSION};
@@ -57,4 +58,5 @@ pub use reply::{
     Written,
 };
 pub use slice::{SLICES, Slice};
+pub use source::{MarkSource, Source, SourceId, SourceKind, SourceMark, SourceOffsets, SourceState, SourcedWrite, StoredOffsets};
 pub use view::View;

@@ -67,6 +67,11 @@ pub const RECORD_BYTES_MAX: usize = 32 * 1024;
 /// Maximum size of an entry of the audit trail.
 pub const AUDIT_ENTRY_BYTES_MAX: usize = 8 * 1024;
 
+/// Maximum number of sources per shard whose offsets are stored.
+pub const SOURCES_MAX: usize = 32;
+/// Maximum number of pinned offsets per source.
+pub const SOURCE_PINS_MAX: usize = 64;
+
 /// Maximum number of shards in a cluster. The shard count must be a power of two.
 pub const SHARDS_MAX: u16 = 64;
 

@@ -14,6 +14,7 @@ use crate::event::StoredEvent;
 use crate::ids::{JournalId, PersistenceId, Position, SaveId, SequenceNumber};
 use crate::repair::{AuditEntry, AuditKey, Repair, Skipped};
 use crate::reply::Reply;
+use crate::source::SourceId;
 use crate::view::View;
 
 /// One shard's journals and snapshots in memory.
@@ -31,6 +32,8 @@ pub struct MemoryStore {
     chunks: BTreeMap<(JournalId, SaveId, u32), Bytes>,
     repairs: BTreeMap<(JournalId, SequenceNumber), Repair>,
     audit_trail: BTreeMap<AuditKey, AuditEntry>,
+    /// The last position of each offset.
+    source_offsets: BTreeMap<(SourceId, i64), Position>,
 }
 
 /// One journal in a listing.
@@ -156,6 +159,12 @@ impl MemoryStore {
             write,
             self.repairs.range((journal, write.first)..=(journal, write.last)).map(|(_, repair)| repair.clone()).collect(),
         ))
+    }
+
+    /// The position of the source's last mapped offset up to `offset`, or 0 if there is none.
+    #[must_use]
+    pub fn position_of_offset(&self, id: SourceId, offset: i64) -> Position {
+        self.source_offsets.range((id, i64::MIN)..=(id, offset)).next_back().map_or(Position(0), |(_, position)| *position)
     }
 
     /// The audit trail, oldest first.
@@ -366,7 +375,12 @@ impl Store for MemoryStore {
             }
             Change::PutRepair { journal, repair } => _ = self.repairs.insert((journal, repair.sequence_number), repair),
             Change::PutAuditEntry(entry) => _ = self.audit_trail.insert(entry.key(), entry),
-            Change::PutUpload { .. } | Change::DropUpload { .. } | Change::RaiseVersion(_) | Change::PutRecord { .. } => {}
+            Change::MapOffset { id, offset, position } => _ = self.source_offsets.insert((id, offset), position),
+            Change::PutUpload { .. }
+            | Change::DropUpload { .. }
+            | Change::PutSource { .. }
+            | Change::RaiseVersion(_)
+            | Change::PutRecord { .. } => {}
         }
         Ok(())
     }

@@ -92,6 +92,13 @@ impl Digest {
                 }
                 return Ok(());
             }
+            // A flush ends a run.
+            Record::SourceOffsets(source, runs) => {
+                for entry in runs.into_iter().flat_map(|run| (0..=run.more).map(move |index| run.entry(index))) {
+                    self.put(&Record::SourceOffsets(source, vec![entry]));
+                }
+                return Ok(());
+            }
             Record::Write(ref write) => {
                 let (journal, removed_to) = (write.journal, self.removed_to.get(&write.journal).copied().unwrap_or_default());
                 let repairs = match self.repaired_to.get(&journal) {

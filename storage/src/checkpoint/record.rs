@@ -3,7 +3,7 @@
 use bytes::{Buf, Bytes};
 use cairn_machine::{
     AuditEntry, Beginning, DecodeError, Head, JournalId, PersistenceId, Position, Repair, SaveId, SequenceNumber, ShardId,
-    SnapshotRecord, StoredWrite,
+    SnapshotRecord, SourceId, StoredWrite,
 };
 use uuid::Uuid;
 
@@ -11,8 +11,8 @@ use crate::keys::meta::Meta;
 use crate::keys::position::WriteRef;
 use crate::keys::tag::TagRow;
 use crate::keys::{
-    Family, audit, beginning, chunk, head, malformed, meta, name, position, removal, repair, snapshot, snapshot_chunk, tag,
-    varint,
+    Family, audit, beginning, chunk, head, malformed, meta, name, position, removal, repair, snapshot, snapshot_chunk,
+    source_offset, tag, varint,
 };
 
 /// One record. The kind numbers are part of the wire format and are never reused.
@@ -44,6 +44,8 @@ pub(super) enum Record {
     Repair(JournalId, Repair),
     /// 13
     Audit(AuditEntry),
+    /// 14: at least one run.
+    SourceOffsets(SourceId, Vec<source_offset::Run>),
 }
 
 impl Record {
@@ -67,6 +69,7 @@ impl Record {
             Family::Time => return Ok(Vec::new()),
             Family::Repair => Self::Repair(repair::decode_key(key)?.0, Repair::decode(value)?),
             Family::Audit => Self::Audit(AuditEntry::decode(value)?),
+            Family::SourceOffset => source_offset::decode(value).map(|(source, runs)| Self::SourceOffsets(source, runs))?,
         };
         Ok(vec![record])
     }
@@ -86,6 +89,7 @@ impl Record {
             Self::Beginning(found) => beginning::encode(&found),
             Self::Repair(journal, found) => repair::row(journal, &found),
             Self::Audit(entry) => audit::row(&entry),
+            Self::SourceOffsets(source, runs) => source_offset::row(source, &runs),
         })
     }
 
@@ -169,6 +173,10 @@ impl Record {
                 entry.encode(out);
                 13
             }
+            Self::SourceOffsets(source, runs) => {
+                out.extend_from_slice(&source_offset::row(*source, runs).1);
+                14
+            }
         }
     }
 
@@ -221,6 +229,7 @@ impl Record {
             }
             12 => return Ok(Self::Repair(JournalId(varint::take(&mut content, WHAT)?), Repair::decode(&content)?)),
             13 => return Ok(Self::Audit(AuditEntry::decode(&content)?)),
+            14 => return source_offset::decode(&content).map(|(source, runs)| Self::SourceOffsets(source, runs)),
             _ => return Err(malformed("checkpoint record: unknown kind")),
         };
         if content.has_remaining() { Err(malformed(WHAT)) } else { Ok(record) }
@@ -257,7 +266,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_decode_or_are_rejected(kind in 0..15u8, content: Vec<u8>) {
+        fn arbitrary_bytes_decode_or_are_rejected(kind in 0..16u8, content: Vec<u8>) {
             let mut bytes = vec![kind];
             varint::put_bytes(&mut bytes, &content);
             if let Ok(record) = Record::decode(&mut Bytes::from(bytes)) {

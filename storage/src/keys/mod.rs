@@ -15,6 +15,7 @@
 //! | 11 | `time` | row number | ranges of event times | the last one is replaced by each flush |
 //! | 12 | `repair` | journal, sequence number | `Repair` | replaced; deleted by a purge below `removed_to` |
 //! | 13 | `audit` | time, digest | `AuditEntry` | once |
+//! | 14 | `source_offset` | source, first offset, first position | runs of offsets and positions | once |
 //!
 //! Invariants
 //! - Integers are big-endian, so keys sort numerically.
@@ -34,6 +35,7 @@ pub(crate) mod repair;
 mod row_buffer;
 pub mod snapshot;
 pub(crate) mod snapshot_chunk;
+pub(crate) mod source_offset;
 pub(crate) mod tag;
 pub(crate) mod time;
 pub(crate) mod varint;
@@ -73,11 +75,13 @@ pub enum Family {
     Repair = 12,
     /// `audit`
     Audit = 13,
+    /// `source_offset`
+    SourceOffset = 14,
 }
 
 impl Family {
     /// Every family, in key order.
-    pub(crate) const ALL: [Self; 13] = [
+    pub(crate) const ALL: [Self; 14] = [
         Self::Meta,
         Self::Head,
         Self::Name,
@@ -91,6 +95,7 @@ impl Family {
         Self::Time,
         Self::Repair,
         Self::Audit,
+        Self::SourceOffset,
     ];
 
     /// The family of a key, or `None` if its first byte is unknown.
@@ -191,13 +196,13 @@ mod tests {
     #[test]
     fn family_ordinals_are_stable() {
         let ordinals: Vec<u8> = Family::ALL.iter().map(|family| *family as u8).collect();
-        assert_eq!(ordinals, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13]);
+        assert_eq!(ordinals, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14]);
         for family in Family::ALL {
             assert_eq!(Family::of(&family.start()), Some(family));
         }
         assert_eq!(Family::of(&[]), None);
         assert_eq!(Family::of(&[0]), None);
-        assert_eq!(Family::of(&[14]), None);
+        assert_eq!(Family::of(&[15]), None);
     }
 
     #[test]

@@ -306,10 +306,12 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: Vec<G
         }
         match command {
             Command::Write(write) => want_writes(state, head, write, || *has_repairs, &mut want),
+            Command::SourcedWrite(sourced) => want_writes(state, head, &sourced.write, || *has_repairs, &mut want),
             Command::Claim(_)
             | Command::DeleteTo(_)
             | Command::SnapshotChunk(_)
             | Command::AbortUpload(_)
+            | Command::MarkSource(_)
             | Command::PutRecord(_)
             | Command::Revise(_)
             | Command::Audit(_) => {}
@@ -347,7 +349,7 @@ impl Deleted {
 }
 
 fn may_repair(command: &Command) -> bool {
-    matches!(command, Command::Revise(_) | Command::Write(Write { marks: Some(_), .. }))
+    matches!(command, Command::Revise(_)) || command.as_write().is_some_and(|write| write.marks.is_some())
 }
 
 fn want_writes(state: &State, head: &Head, write: &Write, batch_repairs: impl Fn() -> bool, want: &mut impl FnMut(Lookup)) {
@@ -567,8 +569,13 @@ impl Store for ApplyView<'_> {
             Change::DropChunks { journal, save_id, chunks } => active.drop_chunks(journal, save_id, chunks),
             Change::PutRepair { journal, repair } => active.put_repair(journal, repair),
             Change::PutAuditEntry(entry) => active.put_audit_entry(entry),
+            Change::MapOffset { id, offset, position } => active.map_offset(id, offset, position),
             // These are part of the shard state, which is written as a whole.
-            Change::PutUpload { .. } | Change::DropUpload { .. } | Change::RaiseVersion(_) | Change::PutRecord { .. } => {}
+            Change::PutUpload { .. }
+            | Change::DropUpload { .. }
+            | Change::PutSource { .. }
+            | Change::RaiseVersion(_)
+            | Change::PutRecord { .. } => {}
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ mod positions;
 pub(super) mod queue;
 pub(super) mod repairs;
 mod snapshots;
+mod source_offsets;
 
 use std::sync::Arc;
 

@@ -15,4 +15,5 @@ mod read_races;
 mod reading;
 mod repair;
 mod revisions;
+mod source_offsets;
 mod space;

@@ -73,10 +73,13 @@ const IMPORT: &[Repeated] = &[
     Repeated { field: 2, bytes: size_of::<crate::v1::Origin>() + size_of::<cairn_machine::Origin>() + 32, inside: &[] },
 ];
 const PIPELINED_IMPORT: Repeated = Repeated { field: 10, bytes: size_of::<crate::v1::ImportRequest>(), inside: IMPORT };
+const SOURCED_IMPORT: &[Repeated] = &[Repeated { field: 1, bytes: 0, inside: IMPORT }];
+const PIPELINED_SOURCED_IMPORT: Repeated =
+    Repeated { field: 12, bytes: size_of::<crate::v1::SourcedImportRequest>(), inside: SOURCED_IMPORT };
 const REQUESTS: Repeated = Repeated {
     field: 1,
     bytes: size_of::<crate::v1::pipeline_request::Request>(),
-    inside: &[PIPELINED_WRITE, PIPELINED_RECOVERY, PIPELINED_SAVE, PIPELINED_IMPORT],
+    inside: &[PIPELINED_WRITE, PIPELINED_RECOVERY, PIPELINED_SAVE, PIPELINED_IMPORT, PIPELINED_SOURCED_IMPORT],
 };
 
 impl ServiceMessage for crate::v1::WriteRequest {
@@ -85,6 +88,10 @@ impl ServiceMessage for crate::v1::WriteRequest {
 
 impl ServiceMessage for crate::v1::ImportRequest {
     const ELEMENTS: &'static [Repeated] = IMPORT;
+}
+
+impl ServiceMessage for crate::v1::SourcedImportRequest {
+    const ELEMENTS: &'static [Repeated] = SOURCED_IMPORT;
 }
 
 impl ServiceMessage for crate::v1::PipelineRequest {
@@ -121,6 +128,8 @@ as_generated! {
     ReplaceRequest, SetAddressRequest, ReplayRequest, ReplayResponse, SaveRequest, SaveResponse, PurgeRequest, PurgeResponse, StatusRequest, StatusResponse,
     TransferLeaderRequest, UploadRequest, UploadResponse, WithdrawRequest, WithdrawResponse, WriteResponse,
     ReadRequest, ReadResponse, SaveSnapshotRequest, SubscribeRequest, SubscribeResponse, OffsetAtRequest, OffsetAtResponse,
+    MarkSourceRequest, MarkSourceResponse, PinOffsetRequest, PinOffsetResponse, ListSourcesRequest, ListSourcesResponse,
+    ConvertOffsetRequest, ConvertOffsetResponse,
     BaseRequest, BaseResponse, EntriesRequest, EntriesResponse, MarkRequest, MarkResponse, ShardPoint,
     ConsumeRequest, ConsumeResponse, CreateGroupRequest, CreateGroupResponse, DeleteGroupRequest, GroupChanged, ListGroupsRequest,
     ListGroupsResponse, RetryParkedRequest, RetryParkedResponse, SeekGroupRequest, SkipEventRequest, UpdateGroupRequest,

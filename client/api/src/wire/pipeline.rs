@@ -32,7 +32,7 @@ pub mod pipeline_request {
         #[prost(uint64, tag = "1")]
         pub request_id: u64,
         /// The operation.
-        #[prost(oneof = "request::Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
+        #[prost(oneof = "request::Kind", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 12")]
         pub kind: Option<request::Kind>,
     }
 
@@ -73,6 +73,9 @@ pub mod pipeline_request {
             /// Stores atomic writes with their origins. Boxed to keep the enum small.
             #[prost(message, boxed, tag = "10")]
             Import(Box<ImportRequest>),
+            /// An import with source offsets.
+            #[prost(message, boxed, tag = "12")]
+            SourcedImport(Box<crate::v1::SourcedImportRequest>),
         }
     }
 }

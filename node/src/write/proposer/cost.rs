@@ -47,6 +47,7 @@ pub(super) fn of(item: &Item, target: &dyn Target) -> usize {
     item.bytes
         + match &item.command {
             Command::Write(write) => write.atomic_writes.iter().map(of_atomic_write).sum(),
+            Command::SourcedWrite(sourced) => sourced.write.atomic_writes.iter().map(of_atomic_write).sum(),
             Command::DeleteSnapshots(DeleteSnapshots { persistence_id, criteria, .. }) => {
                 let numbers = criteria.sequence_number_max.0.saturating_sub(criteria.sequence_number_min.0).saturating_add(1);
                 let deleted_max = numbers.min(target.cached_snapshot_count(persistence_id).unwrap_or(SNAPSHOTS_ASSUMED).into());
@@ -56,6 +57,7 @@ pub(super) fn of(item: &Item, target: &dyn Target) -> usize {
             | Command::DeleteTo(_)
             | Command::SnapshotChunk(_)
             | Command::AbortUpload(_)
+            | Command::MarkSource(_)
             | Command::SaveSnapshot(_)
             | Command::DeleteSnapshot(_)
             | Command::PutRecord(_)

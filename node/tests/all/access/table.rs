@@ -101,6 +101,12 @@ fn table(id: &str) -> Vec<Row> {
         row("Streams/Subscribe", None, READ_ANYWHERE, subscribe("")),
         row("Streams/OffsetAt", None, READ_ANYWHERE, ()),
         row("Streams/SaveSnapshot", None, WRITE, v1::SaveSnapshotRequest { header, data: "state".into(), last: true }),
+        // These need the grant on every id, which `access.rs` checks.
+        row("Sources/Import", Some("sourced_import"), Allowed::Only(&[]), crate::sources::import_request(id)),
+        row("Sources/Mark", None, Allowed::Only(&[]), ()),
+        row("Sources/Pin", None, ADMIN, ()),
+        row("Sources/List", None, READ_ANYWHERE, ()),
+        row("Sources/Convert", None, READ_ANYWHERE, ()),
         row("Consumers/Consume", None, READ, v1::ConsumeRequest { kind: Some(v1::consume_request::Kind::Join(join)) }),
         row("Consumers/List", None, AnyPrincipal, ()),
         row("Consumers/Create", None, ADMIN, ()),

@@ -144,7 +144,7 @@ impl<'a> Store<'a> {
                     after: Some(after),
                     atomic_writes: Vec::new(),
                 };
-                batch.requests.push(ImportedWrite { write, origins: Vec::new(), marks });
+                batch.requests.push(ImportedWrite { write, origins: Vec::new(), marks, source: None });
                 request_cost = 0;
             }
             let request = batch.requests.last_mut().expect("it was found or added");

@@ -96,7 +96,7 @@ fn shard_of(table: &str) -> String {
 fn read(view: &dyn KeyspaceView) -> Result<Option<(EntryId, Rows)>, EngineError> {
     let Some(meta) = view.get(&meta::key())? else { return Ok(None) };
     let Some(applied) = meta::decode(&meta).ok().and_then(|meta| meta.applied) else { return Ok(None) };
-    let mut rows = view.scan(Scan::ascending(&Family::Meta.start(), &Family::Audit.end(), usize::MAX, usize::MAX))?;
+    let mut rows = view.scan(Scan::ascending(&Family::Meta.start(), &Family::SourceOffset.end(), usize::MAX, usize::MAX))?;
     rows.retain(|(key, _)| Family::of(key) != Some(Family::Time));
     Ok(Some((applied, Arc::new(rows))))
 }

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::DecodeError;
 use super::record::{payload, put_payload};
 use super::repair::{audit_entry, put_audit_entry, put_revise, revise};
+use super::source::{mark, offsets, put_mark, put_offsets};
 use super::wire::{BufferedSink, Length, Reader, Sink, bytes_field, option, signed, varint};
 use crate::batch::{Batch, STATE_MACHINE_VERSION};
 use crate::command::{
@@ -18,6 +19,7 @@ use crate::command::{
 use crate::event::AtomicWrite;
 use crate::ids::{SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
 use crate::repair::Audit;
+use crate::source::SourcedWrite;
 
 // Persisted: never reuse a number.
 const WRITE: u8 = 1;
@@ -38,6 +40,10 @@ const REVISE: u8 = 11;
 const AUDIT: u8 = 12;
 /// A write with marks, followed by the number that it skips. Since version 2.
 const WRITE_WITH_SKIP: u8 = 13;
+/// The kind and the fields of a write, followed by its source offsets. Since version 3.
+const SOURCED_WRITE: u8 = 20;
+/// Since version 3.
+const MARK_SOURCE: u8 = 21;
 
 const INLINE: u8 = 0;
 const UPLOADED: u8 = 1;
@@ -95,11 +101,19 @@ pub(crate) fn decode_batch(bytes: &Bytes) -> Result<Batch, DecodeError> {
     Some(Batch { moment, commands }).filter(|batch| batch.version() == found).ok_or_else(|| reader.malformed())
 }
 
+fn kind_of_write(write: &Write) -> u8 {
+    match &write.marks {
+        None => WRITE,
+        Some(marks) if marks.skipped.0 > 0 => WRITE_WITH_SKIP,
+        Some(_) => WRITE_WITH_MARKS,
+    }
+}
+
 fn kind(command: &Command) -> u8 {
     match command {
-        Command::Write(Write { marks: None, .. }) => WRITE,
-        Command::Write(Write { marks: Some(marks), .. }) if marks.skipped.0 > 0 => WRITE_WITH_SKIP,
-        Command::Write(_) => WRITE_WITH_MARKS,
+        Command::Write(write) => kind_of_write(write),
+        Command::SourcedWrite(_) => SOURCED_WRITE,
+        Command::MarkSource(_) => MARK_SOURCE,
         Command::Claim(_) => CLAIM,
         Command::DeleteTo(_) => DELETE_TO,
         Command::SnapshotChunk(_) => SNAPSHOT_CHUNK,
@@ -116,6 +130,12 @@ fn kind(command: &Command) -> u8 {
 fn put_command(sink: &mut impl Sink, command: &Command) {
     match command {
         Command::Write(write) => put_write(sink, write),
+        Command::SourcedWrite(sourced) => {
+            sink.put_byte(kind_of_write(&sourced.write));
+            put_write(sink, &sourced.write);
+            put_offsets(sink, &sourced.offsets);
+        }
+        Command::MarkSource(mark) => put_mark(sink, mark),
         Command::Claim(claim) => {
             bytes_field(sink, claim.persistence_id.as_bytes());
             bytes_field(sink, claim.writer.as_bytes());
@@ -178,6 +198,13 @@ fn command(reader: &mut Reader<'_>, kind: u8) -> Result<Command, DecodeError> {
             }
             Command::Write(Write { marks: Some(Box::new(DeleteMarks { deleted_to, removed_to, skipped })), ..write })
         }
+        SOURCED_WRITE => {
+            // Nesting would let the input exhaust the stack.
+            let kind = Some(reader.byte()?).filter(|kind| *kind != SOURCED_WRITE).ok_or_else(|| reader.malformed())?;
+            let Command::Write(write) = command(reader, kind)? else { return Err(reader.malformed()) };
+            Command::SourcedWrite(Box::new(SourcedWrite { offsets: offsets(reader, write.atomic_writes.len())?, write }))
+        }
+        MARK_SOURCE => Command::MarkSource(Box::new(mark(reader)?)),
         CLAIM => Command::Claim(Claim {
             persistence_id: reader.persistence_id()?,
             writer: reader.writer()?,

@@ -7,17 +7,21 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::batch::{save_id, span};
+use super::source::{put_source_state, source_state};
 use super::wire::{Reader, Sink, bytes_field, option, signed, varint};
 use super::{DecodeError, FORMAT_VERSION};
 use crate::batch::STATE_MACHINE_VERSION;
 use crate::change::{FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
 use crate::event::Payload;
 use crate::ids::{JournalId, Position, SaveId, SaveNumber, Timestamp, WriterEpoch};
+use crate::limits::SOURCES_MAX;
 use crate::newest::Newest;
 
 /// The format of a shard state that starts with its state machine version. A shard at version 1 keeps [`FORMAT_VERSION`], so that
 /// older releases can read it until then.
 const VERSIONED_STATE_FORMAT: u8 = 2;
+/// The format of a shard state that also ends with its sources, of which it has at least one.
+const SOURCED_STATE_FORMAT: u8 = 3;
 /// The format of a head that ends with its revisions. All other heads keep [`FORMAT_VERSION`].
 const REVISED_HEAD_FORMAT: u8 = 2;
 
@@ -199,7 +203,7 @@ impl ShardState {
         if self.version == 1 {
             out.push(FORMAT_VERSION);
         } else {
-            out.push(VERSIONED_STATE_FORMAT);
+            out.push(if self.sources.is_empty() { VERSIONED_STATE_FORMAT } else { SOURCED_STATE_FORMAT });
             out.put(&self.version.to_le_bytes());
         }
         varint(out, self.next_journal.0);
@@ -217,6 +221,10 @@ impl ShardState {
                 bytes_field(out, value);
             }
         }
+        if !self.sources.is_empty() {
+            varint(out, self.sources.len() as u64);
+            self.sources.iter().for_each(|state| put_source_state(out, state));
+        }
     }
 
     /// Decodes a record.
@@ -224,7 +232,7 @@ impl ShardState {
     /// # Errors
     /// Any [`DecodeError`].
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        decode_up_to(VERSIONED_STATE_FORMAT, bytes, "shard state", |reader| {
+        decode_up_to(SOURCED_STATE_FORMAT, bytes, "shard state", |reader| {
             let version = if bytes[0] == FORMAT_VERSION { 1 } else { u16::from_le_bytes(reader.fixed()?) };
             if version > STATE_MACHINE_VERSION {
                 return Err(DecodeError::UnknownStateMachine { found: version, known: STATE_MACHINE_VERSION });
@@ -253,7 +261,14 @@ impl ShardState {
                 }
                 records.insert(key, reader.bytes()?);
             }
-            Ok(Self { next_journal, next_position, uploads, chain, version, records })
+            let mut sources = Vec::new();
+            if bytes[0] == SOURCED_STATE_FORMAT {
+                sources = (0..reader.count()?).map(|_| source_state(reader)).collect::<Result<_, _>>()?;
+                if version < 3 || !(1..=SOURCES_MAX).contains(&sources.len()) {
+                    return Err(reader.malformed());
+                }
+            }
+            Ok(Self { next_journal, next_position, uploads, chain, version, records, sources })
         })
     }
 }

@@ -256,6 +256,7 @@ fn shard_state() -> impl Strategy<Value = ShardState> {
                 uploads,
                 chain,
                 records,
+                sources: Vec::new(),
             }
         },
     )
@@ -303,8 +304,8 @@ fn check_record<T: PartialEq + std::fmt::Debug>(
     longer.push(0);
     assert!(decode(&Bytes::from(longer)).is_err(), "one byte more");
     let mut newer = bytes.to_vec();
-    newer[0] = FORMAT_VERSION + 2;
-    assert!(matches!(decode(&Bytes::from(newer)), Err(DecodeError::UnknownFormat { found: 3, .. })));
+    newer[0] = 99;
+    assert!(matches!(decode(&Bytes::from(newer)), Err(DecodeError::UnknownFormat { found: 99, .. })));
 }
 
 fn put_fields(sink: &mut impl Sink, fields: &[(Bytes, u64)]) {

@@ -7,7 +7,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::change::{Change, Decision, Head, SnapshotRecord, StoredWrite};
 use crate::codec::{
-    BufferedSink, Sink, bytes_field, option, put_audit_entry, put_payload, put_repair, put_upload, signed, varint,
+    BufferedSink, Sink, bytes_field, option, put_audit_entry, put_payload, put_repair, put_source_state, put_upload, signed,
+    varint,
 };
 use crate::ids::SaveId;
 use crate::reply::{RecordReply, Refusal, Reply, TooMany, WriteOutcome, Written};
@@ -189,6 +190,15 @@ fn put_change(out: &mut impl Sink, change: &Change, head: Option<&Head>) {
         Change::DropUpload { save_id } => {
             out.put_byte(7);
             put_save_id(out, *save_id);
+        }
+        Change::PutSource { id, state } => {
+            out.put(&[20, id.0]);
+            put_source_state(out, state);
+        }
+        Change::MapOffset { id, offset, position } => {
+            out.put(&[21, id.0]);
+            signed(out, *offset);
+            varint(out, position.0);
         }
         Change::RaiseVersion(version) => {
             out.put_byte(8);

@@ -10,7 +10,8 @@ use crate::engine::{Keyspace, KeyspaceView, RunRow, Scan};
 use crate::keys::position::WriteRef;
 use crate::keys::tag::Tagged;
 use crate::keys::{
-    self, RowBuffer, audit, beginning, chunk, head, meta, name, position, removal, repair, snapshot, snapshot_chunk, tag,
+    self, RowBuffer, audit, beginning, chunk, head, meta, name, position, removal, repair, snapshot, snapshot_chunk,
+    source_offset, tag,
 };
 use crate::memtable::{JournalPart, Memtable, Removal};
 use crate::store::error::StoreError;
@@ -97,6 +98,11 @@ impl<'a> Run<'a> {
         let repairs = memtable.repairs.iter().map(|((journal, _), found)| repair::row(*journal, found));
         let repairs_and_audit =
             repairs.chain(memtable.audit_trail.values().map(audit::row)).map(|(key, value)| (key, Some(value)));
+        let source_offsets = memtable.source_offsets.iter().flat_map(|(source, runs)| {
+            runs.chunks(source_offset::RUNS_MAX)
+                .map(|runs| source_offset::row(*source, runs))
+                .map(|(key, value)| (key, Some(value)))
+        });
         metas
             .chain(heads)
             .chain(names)
@@ -109,6 +115,7 @@ impl<'a> Run<'a> {
             .chain(beginnings)
             .chain(time_rows)
             .chain(repairs_and_audit)
+            .chain(source_offsets)
     }
 }
 

@@ -53,7 +53,10 @@ async fn version_1_rows_are_readable_and_match_current_encoding() {
     let keyspace = harness.store().inner.keyspace();
     let all = Scan::ascending(&[], &[u8::MAX], usize::MAX, usize::MAX);
     let mut rows = keyspace.scan(all).expect("scans");
-    for family in Family::ALL.into_iter().filter(|family| ![Family::Removal, Family::Repair, Family::Audit].contains(family)) {
+    for family in Family::ALL
+        .into_iter()
+        .filter(|family| ![Family::Removal, Family::Repair, Family::Audit, Family::SourceOffset].contains(family))
+    {
         assert!(rows.iter().any(|(key, _)| Family::of(key) == Some(family)), "the fixture has rows of {family:?}");
     }
     let of_times = rows.extract_if(.., |(key, _)| Family::of(key) == Some(Family::Time));

@@ -159,7 +159,7 @@ async fn crash_at_any_ingestion_loses_nothing_and_the_next_purge_completes() {
         super::harness::check_once(harness.store(), &harness.model).await;
         purge(&harness).await;
         super::harness::check_once(harness.store(), &harness.model).await;
-        let (from, to) = (Family::Meta.start(), Family::Audit.end());
+        let (from, to) = (Family::Meta.start(), Family::SourceOffset.end());
         let rows = harness.store().inner.keyspace().scan(Scan::ascending(&from, &to, usize::MAX, usize::MAX)).expect("scans");
         assert!(!rows.iter().any(|(key, value)| has_secret(key) || has_secret(value)), "after {ingestions} ingestions");
         if !has_crashed {

@@ -186,6 +186,7 @@ fn shard_state() -> ShardState {
         chain: u128::MAX - 1,
         version: 1,
         records: [].into(),
+        sources: Vec::new(),
     }
 }
 
@@ -279,4 +280,29 @@ fn encoding_of_repairs_is_unchanged() {
     check("format-v2/revise-and-audit", &batch, &batch.encode(), Batch::decode);
     let head = Head { revisions: 3, repaired_to: number, ..head() };
     check("format-v2/revised-head", &head, &encoded(&head, Head::encode), Head::decode);
+}
+
+#[test]
+fn encoding_of_source_offsets_is_unchanged() {
+    use crate::{MarkSource, Source, SourceKind, SourceMark, SourceOffsets, SourceState, SourcedWrite, StoredOffsets};
+    let source = Source { name: writer("old"), kind: SourceKind::EventTimes };
+    let Command::Write(write) = batch().commands.remove(0) else { panic!("the first command is a write") };
+    let offsets = SourceOffsets { source: source.clone(), offsets: vec![-300; write.atomic_writes.len()] };
+    let marks = DeleteMarks { deleted_to: SequenceNumber(2), ..DeleteMarks::default() };
+    let sourced = |write| Command::SourcedWrite(Box::new(SourcedWrite { write, offsets: offsets.clone() }));
+    let mut commands = vec![sourced(write.clone()), sourced(Write { marks: Some(Box::new(marks)), ..write })];
+    let pin = SourceMark::Pin { offset: 9, position: Position(300), replaces: Some(Position(2)) };
+    let command = |mark| Command::MarkSource(Box::new(MarkSource { key: name("0"), source: source.clone(), mark }));
+    commands.extend([SourceMark::CopiedTo(7), SourceMark::DisorderFrom(-8), pin].map(command));
+    let batch = Batch { moment: Timestamp(7), commands };
+    check("format-v3/source-offsets", &batch, &batch.encode(), Batch::decode);
+    let known = SourceState {
+        stored: Some(StoredOffsets { first_position: Position(1), lowest: -300, highest: 6 }),
+        copied_to: Some(7),
+        disorder_from: Some(-8),
+        pins: [(9, Position(300))].into(),
+        source: Source { kind: SourceKind::StateNumbers, ..source.clone() },
+    };
+    let state = ShardState { version: 3, sources: vec![SourceState::new(source), known], ..shard_state() };
+    check("format-v3/shard-state-with-sources", &state, &encoded(&state, ShardState::encode), ShardState::decode);
 }

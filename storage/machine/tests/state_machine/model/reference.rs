@@ -184,6 +184,7 @@ impl Model {
             Command::DeleteTo(delete) => Reply::DeleteTo(self.delete_to(delete, now)),
             Command::SnapshotChunk(chunk) => Reply::SnapshotChunk(self.chunk(chunk, now)),
             Command::AbortUpload(abort) => return self.abort(abort),
+            Command::SourcedWrite(_) | Command::MarkSource(_) => unreachable!("source offsets have tests of their own"),
             Command::PutRecord(_) => unreachable!("records belong to no journal, and have tests of their own"),
             Command::Revise(revise) => {
                 let kind = self.revise(revise);
