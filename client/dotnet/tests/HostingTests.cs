@@ -86,14 +86,14 @@ public sealed class HostingTests
             client,
             PermanentDelete = false,
             OffsetType = OffsetType.Opaque,
-            ForeignOffsetsResumeAt = 7
+            OffsetSource = "old"
         };
         var config = options.ToConfig();
         var settings = new ClientConfig(config, [Section.Of(config, options.PluginId)], _ => null).Settings();
         Assert.Equivalent(client, settings);
         Assert.False(config.GetBoolean($"{options.PluginId}.permanent-delete", true));
         var query = config.GetConfig(CairnReadJournal.Identifier);
-        Assert.Equal(("opaque", 7), (query.GetString("offset-type"), query.GetLong("foreign-offsets-resume-at")));
+        Assert.Equal(("opaque", "old"), (query.GetString("offset-type"), query.GetString("offset-source")));
     }
 
     private sealed class Negate : IReadEventAdapter

@@ -215,19 +215,6 @@ public sealed class SequenceQueryTests(DefaultCluster shared, ITestOutputHelper 
     }
 
     [Fact]
-    public async Task Offset_of_another_plugin_fails_unless_a_position_is_named()
-    {
-        await WriteAsync(NewId(1), 1, Marked("migrated"), Marked("new"));
-        var refusal = await Assert.ThrowsAsync<InvalidOffsetException>(() => AllAsync(Queries.EventsByTag(Tag, new Sequence(1))));
-        Assert.Contains("foreign-offsets-resume-at", refusal.Message);
-
-        var position = ((Sequence)(await AllAsync(Queries.CurrentEventsByTag(Tag)))[0].Offset).Value & ((1L << 48) - 1);
-        using var plugins = new PluginTest(
-            Cluster.Endpoints, Output, $"{CairnReadJournal.Identifier}.foreign-offsets-resume-at = {position}");
-        Assert.Equal(["new"], await plugins.EventsAsync(plugins.Queries.CurrentEventsByTag(Tag, new Sequence(123_456))));
-    }
-
-    [Fact]
     public async Task Offset_ahead_of_the_cluster_and_an_empty_tag_fail()
     {
         await WriteAsync(NewId(1), 1, Marked("a"));

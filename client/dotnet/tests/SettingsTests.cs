@@ -41,7 +41,7 @@ public sealed class SettingsTests(DefaultCluster shared, ITestOutputHelper outpu
 
     [Theory]
     [InlineData("offset-type", "long")]
-    [InlineData("foreign-offsets-resume-at", "-1")]
+    [InlineData("offset-source", "[a, b]")]
     [InlineData("write-plugin", "akka.persistence.journal.carin")]
     [InlineData("refresh-interval", "1s")]
     [InlineData("client.timeout", "0")]

@@ -26,8 +26,8 @@ public sealed class CairnJournalOptions(bool isDefaultPlugin, string identifier 
     /// <summary>The offsets of queries by tag and of all events. <see cref="OffsetType.Sequence"/> by default.</summary>
     public OffsetType? OffsetType { get; set; }
 
-    /// <summary>After a migration: the position after which a query continues if another plugin emitted its offset.</summary>
-    public long? ForeignOffsetsResumeAt { get; set; }
+    /// <summary>After a migration from several sources: the one whose offsets queries continue.</summary>
+    public string? OffsetSource { get; set; }
 
     /// <summary>The id to pass to <c>ReadJournalFor</c>.</summary>
     public string QueryPluginId => $"akka.persistence.query.journal.{Identifier}";
@@ -41,7 +41,7 @@ public sealed class CairnJournalOptions(bool isDefaultPlugin, string identifier 
         .Setting($"{QueryPluginId}.class", CairnPersistence.DefaultConfiguration.GetString($"{CairnReadJournal.Identifier}.class"))
         .Setting($"{QueryPluginId}.write-plugin", PluginId)
         .Setting($"{QueryPluginId}.offset-type", OffsetType?.ToString().ToLowerInvariant())
-        .Setting($"{QueryPluginId}.foreign-offsets-resume-at", ForeignOffsetsResumeAt);
+        .Setting($"{QueryPluginId}.offset-source", OffsetSource);
 }
 
 /// <summary>The options of a snapshot store.</summary>

@@ -1,4 +1,3 @@
-using System.Globalization;
 using Akka.Actor;
 using Akka.Event;
 using Akka.Persistence.Cairn.Query;
@@ -55,13 +54,21 @@ internal sealed record StoreSettings(CairnClient Client, Payloads Payloads, bool
 }
 
 /// <summary>The checked settings of a read journal.</summary>
-internal sealed record QuerySettings(CairnClient Client, string WritePlugin, OffsetType OffsetType, long? ForeignOffsetsResumeAt)
+internal sealed record QuerySettings(CairnClient Client, string WritePlugin, OffsetType OffsetType, string? OffsetSource)
 {
     public static QuerySettings Of(ActorSystem system, Section own)
     {
         CairnPersistence.For(system);
         var defaults = CairnPersistence.DefaultConfiguration.GetConfig(CairnReadJournal.Identifier);
         var section = own.WithDefaults(defaults);
+        if (section.Has("foreign-offsets-resume-at"))
+        {
+            throw section.InvalidKey(
+                "foreign-offsets-resume-at",
+                "it no longer exists, because it skipped the events of a projection that lagged. Remove it. For each old offset N that is "
+                + "still stored, run `cairn migrate offsets --offset N --record-position P`. If that projection had caught up, P is the "
+                + "value of this setting");
+        }
         section.RefuseKeysExcept([.. defaults.AsEnumerable().Select(item => item.Key), "client"]);
         if (section.Text("write-plugin") is not { } writePlugin || !system.Settings.Config.HasPath($"{writePlugin}.class"))
         {
@@ -73,13 +80,7 @@ internal sealed record QuerySettings(CairnClient Client, string WritePlugin, Off
             "opaque" => OffsetType.Opaque,
             _ => throw section.InvalidKey("offset-type", "it must be sequence or opaque"),
         };
-        long? resumeAt = section.Text("foreign-offsets-resume-at") switch
-        {
-            null => null,
-            var text when long.TryParse(text, NumberStyles.None, CultureInfo.InvariantCulture, out var position) => position,
-            _ => throw section.InvalidKey("foreign-offsets-resume-at", "it must be a position: a whole number from 0"),
-        };
         var client = ClientConfig.ClientFor(system, section, Section.Of(system.Settings.Config, writePlugin));
-        return new QuerySettings(client, writePlugin, offsetType, resumeAt);
+        return new QuerySettings(client, writePlugin, offsetType, section.Text("offset-source"));
     }
 }

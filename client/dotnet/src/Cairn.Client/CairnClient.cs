@@ -145,6 +145,14 @@ public sealed partial class CairnClient(ClientSettings settings, Action<string>?
         return operation.RunAsync(() => operation.Connection.Streams.OffsetAtAsync(request, operation.Options).ResponseAsync);
     }
 
+    /// <summary>Converts an offset of a store that events were migrated from, or says why there is no exact result.</summary>
+    public Task<ConvertOffsetResponse> ConvertOffsetAsync(OffsetSource source, long offset, CancellationToken cancellation = default)
+    {
+        var request = new ConvertOffsetRequest { Source = source, SourceOffset = offset };
+        var operation = new Operation(_connections, Timeout, "conversion of an offset", null, isCommand: false, cancellation);
+        return operation.RunAsync(() => operation.Connection.Sources.ConvertAsync(request, operation.Options).ResponseAsync);
+    }
+
     /// <summary>Reads the status of a member that has data in every shard, and so knows the cluster's ancestors.</summary>
     public Task<StatusResponse> StatusAsync(CancellationToken cancellation = default) =>
         StatusAsync(

@@ -46,6 +46,7 @@ internal sealed class Connection : IDisposable
         Snapshots = new(_channel);
         Streams = new(_channel);
         Consumers = new(_channel);
+        Sources = new(_channel);
         Cluster = new(_channel);
     }
 
@@ -60,6 +61,8 @@ internal sealed class Connection : IDisposable
     public Streams.StreamsClient Streams { get; }
 
     public Consumers.ConsumersClient Consumers { get; }
+
+    public Sources.SourcesClient Sources { get; }
 
     public Cluster.ClusterClient Cluster { get; }
 

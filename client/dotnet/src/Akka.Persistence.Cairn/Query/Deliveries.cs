@@ -95,14 +95,32 @@ internal sealed class Deliveries(QuerySettings settings)
         string tag, Offset? offset, bool current, [EnumeratorCancellation] CancellationToken cancellation = default)
     {
         var lineage = await OneShardAsync(cancellation).ConfigureAwait(false);
-        var after = offset is FromEnd fromEnd
-            ? await PositionBeforeLastAsync(fromEnd.Count, tag, cancellation).ConfigureAwait(false)
-            : lineage.PositionOf(offset, settings.ForeignOffsetsResumeAt);
+        var after = offset switch
+        {
+            FromEnd fromEnd => await PositionBeforeLastAsync(fromEnd.Count, tag, cancellation).ConfigureAwait(false),
+            Sequence old when Lineage.IsForeign(old) => (await ConvertAsync(old, cancellation).ConfigureAwait(false)).Positions[0],
+            _ => lineage.PositionOf(offset),
+        };
         var request = new Wire.FollowShardRequest { After = after, Tag = tag, Current = current };
         await foreach (var message in WithOffsetErrorsAsync(_client.FollowShardAsync(request, cancellation)).ConfigureAwait(false))
         {
             yield return message.Events.Select(item => new Delivery(item.PersistenceId, item.Event, lineage));
         }
+    }
+
+    /// <summary>The migration has stored the other plugin's offsets in the cluster.</summary>
+    private async Task<Wire.ConvertedOffset> ConvertAsync(Sequence old, CancellationToken cancellation)
+    {
+        var source = new Wire.OffsetSource { Name = settings.OffsetSource ?? "", Kind = Wire.OffsetSource.Types.Kind.EventNumbers };
+        var response = await _client.ConvertOffsetAsync(source, old.Value, cancellation).ConfigureAwait(false);
+        if (response.Exact is { } exact)
+        {
+            return exact;
+        }
+        var remedy = response.Refused.Cause == Wire.UnconvertedOffset.Types.Cause.Ambiguous
+            ? "Set offset-source in the read journal's section"
+            : $"Queries use the same conversion as `cairn migrate offsets --offset {old.Value}`";
+        throw new InvalidOffsetException($"This offset is from another plugin, and {response.Refused.Message}. {remedy}");
     }
 
     /// <summary>A shard can only be read forward, so this reads windows of doubling size back from its end.</summary>
@@ -147,6 +165,7 @@ internal sealed class Deliveries(QuerySettings settings)
         {
             null or NoOffset or Sequence { Value: 0 } => new CairnOffset(ByteString.Empty),
             CairnOffset ours => ours,
+            Sequence old when Lineage.IsForeign(old) => new CairnOffset((await ConvertAsync(old, cancellation).ConfigureAwait(false)).Offset),
             _ => throw new InvalidOffsetException(
                 $"[{offset}] is not an offset of this query. With offset-type = opaque, use a CairnOffset that it emitted, or NoOffset"),
         };

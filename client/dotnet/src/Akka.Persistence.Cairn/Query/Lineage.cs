@@ -36,8 +36,11 @@ internal sealed class Lineage
 
     public Sequence OffsetAt(long position) => new(_prefix | position);
 
-    /// <summary>The position after which a query with this offset continues.</summary>
-    public long PositionOf(Offset? offset, long? foreignResumesAt)
+    /// <summary>Whether another plugin emitted it.</summary>
+    public static bool IsForeign(Sequence offset) => offset.Value is > 0 and < 1L << (PositionBits + HashBits);
+
+    /// <summary>The position after which a query with this offset continues. A foreign one must be converted instead.</summary>
+    public long PositionOf(Offset? offset)
     {
         if (offset is null or NoOffset or Sequence { Value: 0 })
         {
@@ -46,12 +49,6 @@ internal sealed class Lineage
         if (offset is not Sequence { Value: > 0 and var value })
         {
             throw new InvalidOffsetException($"[{offset}] is not an offset of this query; use a Sequence that it emitted, or NoOffset");
-        }
-        if (value >> (PositionBits + HashBits) == 0)
-        {
-            return foreignResumesAt ?? throw new InvalidOffsetException(
-                $"Offset {value} is from another plugin. Convert it with `cairn migrate offsets`, rebuild the projection from NoOffset, or, "
-                + "if it had processed all migrated events, set foreign-offsets-resume-at to their last position");
         }
         var (prefix, position) = (value & ~PositionMask, value & PositionMask);
         if (prefix == _prefix)

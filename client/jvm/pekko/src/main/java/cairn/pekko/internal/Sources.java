@@ -97,8 +97,10 @@ public final class Sources {
           new IllegalArgumentException(
               "["
                   + offset
-                  + "] is not an offset of Cairn. If another plugin stored it, clear it and start"
-                  + " from NoOffset; see \"Migration\" in ops/docs/pekko.md"));
+                  + "] is not an offset of Cairn. If another plugin stored it, convert it with"
+                  + " `cairn migrate offsets DATABASE_URL`, or with `cairn migrate offsets"
+                  + " --offset N` if you store it yourself; see \"Offsets\" in"
+                  + " ops/docs/migration.md"));
     }
     CairnOffset start =
         offset instanceof CairnOffset ours ? ours : CairnOffset.of(ByteString.EMPTY);

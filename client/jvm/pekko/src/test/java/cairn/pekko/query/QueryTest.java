@@ -284,7 +284,7 @@ class QueryTest {
               queries.currentEventsByTag("t", foreign),
               queries.eventsBySlices("t", 0, 1, foreign),
               queries.currentEventsBySlices("t", 0, 1, foreign))) {
-        assertTrue(fixture.failureOf(query).getMessage().contains("is not an offset of Cairn"));
+        assertTrue(fixture.failureOf(query).getMessage().contains("cairn migrate offsets"));
       }
     }
     assertTrue(
