@@ -201,7 +201,7 @@ impl JournalService {
         Ok(match request {
             Some(request::Kind::Write(request)) => response::Kind::Write(self.execute_write(request)?),
             Some(request::Kind::SourcedImport(_)) => {
-                return Err(Failure::new(v1::Reason::Invalid, "a cluster in memory stores no source offsets").into());
+                return Err(Failure::new(Reason::Invalid, "a cluster in memory stores no source offsets").into());
             }
             Some(request::Kind::Import(request)) => response::Kind::Write(self.execute_write(*request)?),
             Some(request::Kind::Claim(request)) => response::Kind::Claim(self.execute_claim(request)?),
