@@ -14,12 +14,14 @@ mod cluster;
 mod consumers;
 mod format;
 mod journals;
+mod notes;
 mod origin;
 pub mod payload;
 mod sign_in;
 mod storage;
 mod views;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use askama::Template;
@@ -159,6 +161,15 @@ struct Visit {
     browser: Browser,
     frame: Frame,
     parameters: Parameters,
+    has_mistake: AtomicBool,
+}
+
+impl Visit {
+    /// The message for a mistyped field of a form. The page is rendered with it, so that the visitor can correct the field.
+    fn mistake(&self, failure: &Failure) -> String {
+        self.has_mistake.store(true, Ordering::Relaxed);
+        format::failure(failure)
+    }
 }
 
 async fn serve(console: Arc<Console>, page: Page, request: Request) -> Response {
@@ -194,7 +205,10 @@ async fn serve(console: Arc<Console>, page: Page, request: Request) -> Response 
         rendered = tokio::time::timeout_at(visit.browser.deadline, rendering) => rendered.unwrap_or_else(|_| Err(late())),
     };
     match rendered {
-        Ok(html) => Html(visit.browser.account.charged(html)).into_response(),
+        Ok(html) => {
+            let status = if visit.has_mistake.load(Ordering::Relaxed) { StatusCode::BAD_REQUEST } else { StatusCode::OK };
+            (status, Html(visit.browser.account.charged(html))).into_response()
+        }
         Err(failure) => failed(&visit, page, &failure),
     }
 }
@@ -267,7 +281,8 @@ impl Console {
             };
         let Abort(abort) = request.extensions.get::<Abort>().expect("every connection has one");
         let (account, deadline) = (core.limits.memory.account(abort.clone()), Instant::now() + core.settings.request_deadline());
-        Ok(Visit { browser: Browser { core: Arc::clone(core), caller, account, deadline }, frame, parameters })
+        let browser = Browser { core: Arc::clone(core), caller, account, deadline };
+        Ok(Visit { browser, frame, parameters, has_mistake: AtomicBool::new(false) })
     }
 
     /// Whether the request may come from a web site that reaches this loopback listener by DNS rebinding.
@@ -289,14 +304,14 @@ fn render(template: &impl Template) -> String {
 struct ProblemPage<'a> {
     frame: &'a Frame,
     title: &'a str,
-    text: String,
+    message: String,
     /// The text in the search form, if that is offered.
     search: Option<&'a str>,
     readable: Option<journals::Readable>,
 }
 
 fn problem(frame: &Frame, status: StatusCode, title: &str, text: &str) -> Response {
-    let page = ProblemPage { frame, title, text: format::sentence(text), search: None, readable: None };
+    let page = ProblemPage { frame, title, message: format::sentence(text), search: None, readable: None };
     (status, Html(render(&page))).into_response()
 }
 
@@ -322,7 +337,7 @@ fn failed(visit: &Visit, page: Page, failure: &Failure) -> Response {
     let page = ProblemPage {
         frame: &visit.frame,
         title,
-        text: format::sentence(&failure.message),
+        message: format::failure(failure),
         search: is_search_useful.then(|| visit.parameters.text("id")),
         readable: readable.filter(|_| is_search_useful),
     };

@@ -6,6 +6,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use cairn_api::v1::{self, Failure, Reason};
 
 use super::{Frame, Visit, format, render};
+use crate::access::HIDDEN_ID;
 use crate::core::audit;
 
 const PAGE_ENTRIES: u32 = 100;
@@ -18,6 +19,17 @@ struct AuditPage<'a> {
     is_first: bool,
     /// Empty on the last page.
     older: String,
+}
+
+/// The page, its parameter and the number that lead to the first event that an entry names, as in "event 2" or "events 1 to 9".
+fn first_event(entry: &v1::AuditEntry) -> Option<(&'static str, &'static str, u64)> {
+    if ["", HIDDEN_ID].contains(&entry.persistence_id.as_str()) {
+        return None;
+    }
+    let mut words = entry.detail.split([' ', ':', ',']);
+    let is_one = words.find(|word| matches!(*word, "event" | "events"))? == "event";
+    let number = words.next()?.parse().ok()?;
+    Some(if is_one { ("event", "number", number) } else { ("journal", "at", number) })
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<String, Failure> {

@@ -135,8 +135,8 @@ impl Browser {
         Ok(Journal { browser: self, id, shard, head })
     }
 
-    /// The events with a tag, oldest first, after one position per shard. The shards are merged by time, which takes one event of
-    /// look-ahead in each.
+    /// The events with a tag in stored order, after one position per shard. The shards are merged by time, which takes one event
+    /// of look-ahead in each.
     pub(crate) async fn tagged<T>(
         &self,
         (tag, times): (&str, TimeRange),
@@ -172,7 +172,8 @@ impl Browser {
 }
 
 impl Journal<'_> {
-    /// The events in an inclusive range, including logically deleted ones. `next` is the number beyond the last one returned.
+    /// The events in an inclusive range, including logically deleted and skipped ones. `next` is the number of the range's
+    /// next event. Numbers may have gaps, so that takes one event of look-ahead.
     pub(crate) async fn events<T>(
         &self,
         (min, max): (u64, u64),
@@ -180,7 +181,6 @@ impl Journal<'_> {
         limit: usize,
         view: impl Fn(&PersistenceId, &StoredEvent) -> T,
     ) -> Result<Page<T, u64>, Failure> {
-        // Permanently deleted numbers are left out, so that `next` does not lead to them.
         let (min, max) = (min.max(self.head.removed_to.0 + 1), max.min(self.head.highest.0));
         let (mut items, mut bytes) = (Vec::new(), 0);
         if min > max {
@@ -190,20 +190,18 @@ impl Journal<'_> {
             sequence_number_min: Some(SequenceNumber(min).to_wire()),
             sequence_number_max: Some(SequenceNumber(max).to_wire()),
             backward,
-            count: Some(read_request::Count::Limit(limit as i64)),
+            count: Some(read_request::Count::Limit(limit as i64 + 1)),
             ..Default::default()
         };
         let mut messages = self.read(request).await?;
         while let Some(message) = messages.try_next().await? {
             for event in message.events {
                 let event = StoredEvent::try_from(event)?;
+                if items.len() == limit || bytes >= PAYLOAD_BYTES_TARGET {
+                    return Ok(Page { items, next: Some(event.event.sequence_number.0) });
+                }
                 bytes += event.event.payload.bytes.len();
                 items.push(view(&self.id, &event));
-                if items.len() == limit || bytes >= PAYLOAD_BYTES_TARGET {
-                    let number = event.event.sequence_number.0;
-                    let next = if backward { number - 1 } else { number + 1 };
-                    return Ok(Page { items, next: (min..=max).contains(&next).then_some(next) });
-                }
             }
         }
         Ok(Page { items, next: None })
@@ -229,7 +227,7 @@ impl Journal<'_> {
         let Browser { core, account, deadline, .. } = self.browser;
         let (persistence_id, freshness) = (self.id.as_str().to_owned(), Some(Freshness::Local.into()));
         let mut read = Read::try_from(v1::ReadRequest { persistence_id, include_deleted: true, freshness, ..request })?;
-        read.skipped = self.browser.caller.skipped(read.skipped.is_requested());
+        read.skipped = self.browser.caller.skipped(true);
         Ok(range::open(core, read, *deadline).await?.read_with(account.clone()).map_err(|status| failure(&status)))
     }
 
@@ -321,7 +319,15 @@ impl<T> TagScan<'_, T> {
         browser.core.limits.read_budgets.follows.wait().await;
         let _memory = browser.account.reserve_scan(PAGE_MEMORY_BYTES).await;
         let (from, events_max) = (Position(self.after.0 + 1), self.events_max);
-        let read = PositionsRead { from, events_max, bytes_max: PAGE_BYTES_TARGET, times: self.times, ..PositionsRead::ALL };
+        let read = PositionsRead {
+            from,
+            events_max,
+            bytes_max: PAGE_BYTES_TARGET,
+            times: self.times,
+            include_deleted: true,
+            skipped: browser.caller.skipped(true),
+            ..PositionsRead::ALL
+        };
         let page = self.shard.store().read_matching(Some(tag), visible.common_prefix(), read).await;
         let page = visible.filter(page.map_err(|error| visible.failure(&error))?);
         let Some(found) = page.events.first() else {

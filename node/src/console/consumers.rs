@@ -54,6 +54,8 @@ struct ConsumersPage<'a> {
     /// Empty on the page of all groups.
     only: &'a str,
     groups: &'a [GroupView],
+    sees_all: bool,
+    may_create: bool,
     /// Why the groups are unknown. The page stays, with its charts, for as long as a failover takes.
     problem: Option<String>,
     sample: String,
@@ -61,12 +63,18 @@ struct ConsumersPage<'a> {
 
 pub(super) async fn page(visit: &Visit) -> Result<String, Failure> {
     let (core, only) = (&*visit.browser.core, visit.parameters.text("group"));
-    let (groups, problem) = match groups::list(core, only, &visit.browser.caller.grants()?, visit.browser.deadline).await {
+    let grants = visit.browser.caller.grants()?;
+    let (groups, problem) = match groups::list(core, only, &grants, visit.browser.deadline).await {
         Ok(groups) => (groups.into_iter().map(GroupView::of).collect(), None),
-        Err(failure) if matches!(failure.reason(), Reason::Invalid | Reason::TooLarge) => return Err(failure),
-        Err(failure) => (Vec::new(), Some(format::sentence(&failure.message))),
+        Err(failure) if failure.reason() == Reason::NotFound => (Vec::new(), None),
+        Err(failure) if matches!(failure.reason(), Reason::Invalid | Reason::TooLarge) => {
+            return Err(Failure::new(Reason::Invalid, format!("“{only:.40}” is not the name of a consumer group")));
+        }
+        Err(failure) => (Vec::new(), Some(format::failure(&failure))),
     };
     let lags = groups.iter().map(|GroupView { group, .. }| (group.name.as_str(), group.lag_events, group.lag_millis)).collect();
     let sample = serde_json::to_string(&Sample { seconds: core.started.elapsed().as_secs_f64(), lags }).expect("it has no maps");
-    Ok(render(&ConsumersPage { frame: &visit.frame, only, groups: &groups, problem, sample }))
+    let may_create = grants.may_administer();
+    let sees_all = may_create || grants.may_monitor() || grants.readable().is_none();
+    Ok(render(&ConsumersPage { frame: &visit.frame, only, groups: &groups, sees_all, may_create, problem, sample }))
 }

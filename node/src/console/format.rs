@@ -2,6 +2,11 @@
 
 use std::fmt::Display;
 
+use cairn_api::v1::Failure;
+use cairn_machine::Timestamp;
+
+const UNKNOWN_TIME: &str = "Unknown";
+
 /// With thousands separators.
 pub(super) fn count(number: impl Display) -> String {
     let digits = number.to_string();
@@ -11,6 +16,11 @@ pub(super) fn count(number: impl Display) -> String {
         text.push(digit);
     }
     text
+}
+
+/// As in "1 event" or "1,000 events".
+pub(super) fn counted(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
 }
 
 pub(super) fn size(bytes: u64) -> String {
@@ -47,8 +57,16 @@ pub(super) fn time(micros: i64) -> String {
         .map_or_else(|_| format!("{micros} µs"), |time| time.strftime("%Y-%m-%d %H:%M:%S%.3f").to_string())
 }
 
-/// In UTC.
+/// The time of an event or a snapshot, which a migration may have lacked.
+pub(super) fn stored_time(micros: i64) -> String {
+    if Timestamp(micros).is_known() { time(micros) } else { UNKNOWN_TIME.to_owned() }
+}
+
+/// The date of a stored time, in UTC.
 pub(super) fn date(micros: i64) -> String {
+    if !Timestamp(micros).is_known() {
+        return UNKNOWN_TIME.to_owned();
+    }
     jiff::Timestamp::from_microsecond(micros).map_or_else(|_| time(micros), |time| time.strftime("%Y-%m-%d").to_string())
 }
 
@@ -56,6 +74,35 @@ pub(super) fn date(micros: i64) -> String {
 pub(super) fn sentence(message: &str) -> String {
     let mut characters = message.trim_end_matches('.').chars();
     characters.next().map(|first| first.to_uppercase().chain(characters).chain(['.']).collect()).unwrap_or_default()
+}
+
+/// A failure as a sentence. Those of the API's checks start with the name of a field, which a visitor has never seen.
+pub(super) fn failure(failure: &Failure) -> String {
+    match (&failure.over_limit, failure.message.strip_prefix("persistence id: ")) {
+        (Some(over), _) => format!("The text is too long: it has {} bytes, and the limit is {}.", over.found, over.limit),
+        (None, Some(flaw)) => sentence(&format!("the persistence id is {flaw}")),
+        (None, None) => sentence(&failure.message),
+    }
+}
+
+/// Splits a message at its backticks, and tells which parts are code. Backticks in quoted text are a user's, and stay.
+pub(super) fn parts(message: &str) -> Vec<(bool, &str)> {
+    let (mut parts, mut start, mut closer, mut is_escaped) = (Vec::new(), 0, None, false);
+    for (at, c) in message.char_indices() {
+        match (closer, c) {
+            (None, '`' | '"') => closer = Some((c, at)),
+            (None, '“') => closer = Some(('”', at)),
+            (Some(('`', opened)), '`') => {
+                parts.extend([(false, &message[start..opened]), (true, &message[opened + 1..at])]);
+                (start, closer) = (at + 1, None);
+            }
+            (Some((quote, _)), _) if c == quote && !is_escaped => closer = None,
+            _ => {}
+        }
+        is_escaped = !is_escaped && c == '\\';
+    }
+    parts.push((false, &message[start..]));
+    parts
 }
 
 /// As in "shard 1" or "shards 0, 1 and 3".
@@ -80,5 +127,13 @@ mod tests {
         assert_eq!(time(1_388_326_658_001_900), "2013-12-29 14:17:38.001");
         assert_eq!(time(i64::MAX), "9223372036854775807 µs");
         assert_eq!([list("shard", &[1]), list("shard", &[0, 1, 3])], ["shard 1", "shards 0, 1 and 3"]);
+    }
+
+    #[test]
+    fn only_paired_backticks_outside_quotes_mark_code() {
+        assert_eq!(parts("no `read` grant"), [(false, "no "), (true, "read"), (false, " grant")]);
+        for text in [r#"no journal "\"`a`""#, "“`a`” is not a time", "one ` alone"] {
+            assert_eq!(parts(text), [(false, text)]);
+        }
     }
 }

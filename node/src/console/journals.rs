@@ -59,7 +59,7 @@ struct JournalRow {
 
 impl From<JournalInfo> for JournalRow {
     fn from(info: JournalInfo) -> Self {
-        let written = if info.highest > 0 { format::time(info.timestamp_micros) } else { String::new() };
+        let written = if info.highest > 0 { format::stored_time(info.timestamp_micros) } else { String::new() };
         Self {
             id: info.persistence_id,
             highest: format::count(info.highest),
@@ -71,7 +71,7 @@ impl From<JournalInfo> for JournalRow {
 }
 
 pub(super) async fn list(visit: &Visit) -> Result<String, Failure> {
-    let Visit { browser, frame, parameters } = visit;
+    let Visit { browser, frame, parameters, .. } = visit;
     let (search, prefix) = (trim(parameters.text("search")), parameters.text("prefix"));
     let cursor = Cursor { after: parameters.text("after").to_owned(), is_scanning: parameters.flag("scan") };
     let is_first = cursor.after.is_empty() && !cursor.is_scanning;
@@ -87,8 +87,9 @@ pub(super) async fn list(visit: &Visit) -> Result<String, Failure> {
 struct Heading {
     id: String,
     highest: u64,
-    /// Changes with every deletion, which tells the live tail to start again.
-    deletions: String,
+    removed_to: u64,
+    /// Changes with every deletion and repair, which tells the script to read its rows again.
+    past: String,
     facts: Vec<(&'static str, String)>,
     snapshots: u32,
 }
@@ -99,14 +100,26 @@ impl Heading {
             Some(("Highest number", format::count(head.highest))),
             (head.deleted_to > head.removed_to).then(|| ("Deleted up to", format::count(head.deleted_to))),
             (head.removed_to.0 > 0).then(|| ("Permanently deleted up to", format::count(head.removed_to))),
-            (head.highest.0 > 0).then(|| ("Last write (UTC)", format::time(head.timestamp.0))),
+            (head.highest.0 > 0).then(|| ("Last write (UTC)", format::stored_time(head.timestamp.0))),
             Some(("Shard", shard.id.to_string())),
             Some(("Epoch", head.epoch.to_string())),
             (!head.writer.is_empty()).then(|| ("Writer", head.writer.as_str().to_owned())),
         ];
         let facts = facts.into_iter().flatten().collect();
-        let deletions = format!("{}/{}", head.deleted_to, head.removed_to);
-        Self { id: id.as_str().to_owned(), highest: head.highest.0, deletions, facts, snapshots: head.snapshots }
+        let (highest, removed_to) = (head.highest.0, head.removed_to.0);
+        let past = format!("{}/{removed_to}/{}", head.deleted_to, head.revisions);
+        Self { id: id.as_str().to_owned(), highest, removed_to, past, facts, snapshots: head.snapshots }
+    }
+
+    /// Why no event has a number.
+    fn why_absent(&self, number: u64) -> String {
+        if (1..=self.removed_to).contains(&number) {
+            format!("the events up to {} are permanently deleted", format::count(self.removed_to))
+        } else if number > self.highest {
+            format!("the highest number is {}", format::count(self.highest))
+        } else {
+            "no event was stored with that number".to_owned()
+        }
     }
 }
 
@@ -125,6 +138,10 @@ struct EventsPage<'a> {
     at: Option<u64>,
     /// The time to go to, if every event is earlier.
     too_late: Option<String>,
+    mistake: Option<String>,
+    /// The text of the field that has the mistake, and otherwise empty.
+    typed_number: &'a str,
+    typed_time: &'a str,
 }
 
 impl EventsPage<'_> {
@@ -132,22 +149,32 @@ impl EventsPage<'_> {
         self.at == Some(event.number)
     }
 
-    /// The number to mark, if no event has it.
-    fn absent(&self) -> Option<String> {
-        self.at.filter(|at| self.events.iter().all(|event| event.number != *at)).map(format::count)
+    /// The number to mark, if no event has it, and the reason.
+    fn absent(&self) -> Option<(String, String)> {
+        let at = self.at.filter(|at| self.events.iter().all(|event| event.number != *at))?;
+        Some((format::count(at), format::sentence(&self.journal.why_absent(at))))
     }
 }
 
 /// `from` and `to` are inclusive. A page shows the newest rows of its range, or the oldest if only `from` is set. It always has
-/// the event `at`, by default in its middle.
+/// the event `at`, by default in its middle. Without `at`, `time` chooses that event.
 pub(super) async fn events(visit: &Visit) -> Result<String, Failure> {
     let parameters = &visit.parameters;
-    let (from, to, mut at) = (parameters.number("from")?, parameters.number("to")?, parameters.number("at")?);
+    let (mut from, mut to) = (parameters.number("from")?, parameters.number("to")?);
     let journal = visit.browser.journal(parameters.id()?).await?;
-    let (times, mut too_late) = (parameters.since("time")?, None);
-    if times != TimeRange::ALL {
-        at = journal.first_since(times.since).await?;
-        too_late = at.is_none().then(|| format::time(times.since.0));
+    let (mut at, mut too_late, mut mistake, mut typed_number, mut typed_time) = (None, None, None, "", "");
+    match (parameters.number("at"), parameters.since("time")) {
+        (Ok(Some(number)), _) => at = Some(number),
+        (Err(failure), _) => (mistake, typed_number) = (Some(visit.mistake(&failure)), parameters.text("at")),
+        (Ok(None), Err(failure)) => (mistake, typed_time) = (Some(visit.mistake(&failure)), parameters.text("time")),
+        (Ok(None), Ok(times)) if times == TimeRange::ALL => {}
+        (Ok(None), Ok(times)) => {
+            at = journal.first_since(times.since).await?;
+            too_late = at.is_none().then(|| format::time(times.since.0));
+        }
+    }
+    if at.is_some_and(|at| !(from.unwrap_or(0)..=to.unwrap_or(u64::MAX)).contains(&at)) {
+        (from, to) = (None, None);
     }
     let around = at.filter(|_| from.is_none()).map(|at| at.saturating_add(PAGE_ROWS as u64 / 2));
     let (min, mut max) = (from.unwrap_or(0), to.or(around).unwrap_or(u64::MAX));
@@ -161,10 +188,10 @@ pub(super) async fn events(visit: &Visit) -> Result<String, Failure> {
         page = journal.events((0, max), backward, PAGE_ROWS, EventView::row).await?;
     }
     let (older, newer) = if backward {
-        (page.next, (max < journal.head.highest.0).then(|| max + 1))
+        (page.next, (max.max(journal.head.removed_to.0) < journal.head.highest.0).then(|| max + 1))
     } else {
         page.items.reverse();
-        (min.checked_sub(1).filter(|older| *older > journal.head.removed_to.0), page.next)
+        (journal.events((0, min.saturating_sub(1)), true, 0, |_, _| ()).await?.next, page.next)
     };
     Ok(render(&EventsPage {
         frame: &visit.frame,
@@ -174,6 +201,9 @@ pub(super) async fn events(visit: &Visit) -> Result<String, Failure> {
         newer,
         at,
         too_late,
+        mistake,
+        typed_number,
+        typed_time,
     }))
 }
 
@@ -194,13 +224,12 @@ struct EventPage<'a> {
 pub(super) async fn event(visit: &Visit) -> Result<String, Failure> {
     let (id, number, hex) = item(visit)?;
     let view = |id: &PersistenceId, event: &StoredEvent| EventView::of(id, event, Detail::full(hex));
-    let mut page = visit.browser.journal(id).await?.events((number, number), false, 1, view).await?;
-    let event = page.items.pop().ok_or_else(|| missing("event", number))?;
+    let journal = visit.browser.journal(id).await?;
+    let event = journal.events((number, number), false, 1, view).await?.items.pop().ok_or_else(|| {
+        let why = Heading::of(&journal).why_absent(number);
+        Failure::new(Reason::NotFound, format!("this journal has no event {}; {why}", format::count(number)))
+    })?;
     Ok(render(&EventPage { frame: &visit.frame, event, is_hex: hex }))
-}
-
-fn missing(kind: &str, number: u64) -> Failure {
-    Failure::new(Reason::NotFound, format!("this journal has no {kind} with the number {number}; it may have been deleted"))
 }
 
 #[derive(Template)]
@@ -236,7 +265,8 @@ pub(super) async fn snapshot(visit: &Visit) -> Result<String, Failure> {
     let (id, number, hex) = item(visit)?;
     let detail = Detail::full(hex);
     let found = visit.browser.journal(id).await?.snapshot(number, detail.decoded_bytes_max).await?;
-    let (info, bytes) = found.ok_or_else(|| missing("snapshot", number))?;
+    let missing = || format!("this journal has no snapshot with the number {number}; it may have been deleted");
+    let (info, bytes) = found.ok_or_else(|| Failure::new(Reason::NotFound, missing()))?;
     let contents = PayloadView::new(info.serializer_id, &info.manifest, &bytes, info.bytes_total, detail);
     let metadata = info.metadata.as_ref().map(|metadata| PayloadView::of(metadata, detail));
     Ok(render(&SnapshotPage { frame: &visit.frame, id, snapshot: SnapshotView::of(&info), contents, metadata, is_hex: hex }))
@@ -252,15 +282,17 @@ struct TagPage<'a> {
     events: Vec<EventView>,
     /// One position per shard, separated by dots.
     next: Option<String>,
+    mistake: Option<String>,
 }
 
 pub(super) async fn tagged(visit: &Visit) -> Result<String, Failure> {
-    let Visit { browser, frame, parameters } = visit;
+    let Visit { browser, frame, parameters, .. } = visit;
     let (mut tag, is_first) = (parameters.text("tag"), parameters.text("after").is_empty());
-    let (since, times) = (trim(parameters.text("since")), parameters.since("since")?);
-    if tag.is_empty() {
-        return Ok(render(&TagPage { frame, tag, since, is_first, events: Vec::new(), next: None }));
-    }
+    let (since, times) = (trim(parameters.text("since")), parameters.since("since"));
+    let mistake = times.as_ref().err().map(|failure| visit.mistake(failure));
+    let Some(times) = times.ok().filter(|_| !tag.is_empty()) else {
+        return Ok(render(&TagPage { frame, tag, since, is_first: true, events: Vec::new(), next: None, mistake }));
+    };
     let after = positions(parameters.text("after"), browser.core.shards.len())?;
     let visible = browser.caller.authorize_prefix("")?;
     let mut page = browser.tagged((tag, times), &visible, after.clone(), PAGE_ROWS, EventView::row).await?;
@@ -270,7 +302,7 @@ pub(super) async fn tagged(visit: &Visit) -> Result<String, Failure> {
         page = browser.tagged((tag, times), &visible, after, PAGE_ROWS, EventView::row).await?;
     }
     let next = page.next.map(|positions| positions.iter().map(ToString::to_string).collect::<Vec<_>>().join("."));
-    Ok(render(&TagPage { frame, tag, since, is_first, events: page.items, next }))
+    Ok(render(&TagPage { frame, tag, since, is_first, events: page.items, next, mistake }))
 }
 
 fn positions(text: &str, shards: usize) -> Result<Vec<Position>, Failure> {

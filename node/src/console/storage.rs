@@ -3,6 +3,7 @@
 //! A scan may take minutes, so it runs in a task for as long as a page keeps asking for it. Visitors with the same grants share it.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ const RESULT_WAIT: Duration = Duration::from_secs(1);
 /// A scan ends if no page has asked for it for this long.
 const ABANDONED_AFTER: Duration = Duration::from_secs(15);
 const RESULT_LIFETIME_MICROS: i64 = 600_000_000;
+/// An empty result is likely to be wrong soon, so it is kept only for the page that waits for it.
+const EMPTY_LIFETIME_MICROS: i64 = 2_000_000;
 const ROWS_MAX: usize = 100;
 
 /// The latest scans, oldest first.
@@ -39,6 +42,7 @@ struct Scan {
     started: Timestamp,
     progress: Progress,
     wanted: Notify,
+    was_shown: AtomicBool,
     /// With the time at which it ended.
     result: watch::Sender<Option<(Result<v1::Stats, Failure>, Timestamp)>>,
 }
@@ -51,7 +55,12 @@ impl Scans {
         scans.retain(|scan| match &*scan.result.borrow() {
             None => true,
             Some((result, ended)) => {
-                result.is_ok() && now.0 - ended.0 < RESULT_LIFETIME_MICROS && (scan.key != key || scan.started > after)
+                let lifetime = match result.as_ref().map(|stats| stats.total.as_ref().map_or(0, |total| total.events)) {
+                    Ok(1..) => RESULT_LIFETIME_MICROS,
+                    Ok(0) if !scan.was_shown.load(Ordering::Relaxed) => EMPTY_LIFETIME_MICROS,
+                    _ => return false,
+                };
+                now.0 - ended.0 < lifetime && (scan.key != key || scan.started > after)
             }
         });
         if let Some(scan) = scans.iter().find(|scan| scan.key == key) {
@@ -64,8 +73,8 @@ impl Scans {
         if let Some(oldest) = scans.iter().position(|scan| !is_running(scan)).filter(|_| scans.len() >= SCANS_KEPT) {
             scans.remove(oldest);
         }
-        let (progress, wanted, result) = Default::default();
-        let scan = Arc::new(Scan { key, started: now, progress, wanted, result });
+        let (progress, wanted, was_shown, result) = Default::default();
+        let scan = Arc::new(Scan { key, started: now, progress, wanted, was_shown, result });
         scans.push_back(Arc::clone(&scan));
         tokio::spawn(Arc::clone(&scan).run(Arc::clone(core), visible));
         Ok(scan)
@@ -98,6 +107,7 @@ struct StoragePage<'a> {
     by: &'a str,
     separator: &'a str,
     started: Timestamp,
+    age: String,
     progress: v1::ScanProgress,
     /// `None` while the scan runs.
     total: Option<&'a v1::Usage>,
@@ -117,6 +127,8 @@ pub(super) async fn page(scans: &Scans, visit: &Visit) -> Result<String, Failure
     let mut result = scan.result.subscribe();
     let _ = tokio::time::timeout(RESULT_WAIT, async { result.wait_for(Option::is_some).await.is_ok() }).await;
     let stats = result.borrow().clone().map(|(result, _)| result).transpose()?;
+    scan.was_shown.fetch_or(stats.is_some(), Ordering::Relaxed);
+    let age_micros = u64::try_from(visit.browser.core.clock.now().0 - scan.started.0).unwrap_or(0);
     let tables = stats.iter().flat_map(|stats| {
         let groups = Table { id: "groups", title, rows: &stats.groups[..stats.groups.len().min(ROWS_MAX)] };
         [groups, Table { id: "largest", title: "Persistence id", rows: &stats.largest_journals }]
@@ -126,6 +138,7 @@ pub(super) async fn page(scans: &Scans, visit: &Visit) -> Result<String, Failure
         by,
         separator,
         started: scan.started,
+        age: format::duration(age_micros / 1_000_000),
         progress: scan.progress.get(),
         total: stats.as_ref().and_then(|stats| stats.total.as_ref()),
         tables: tables.collect(),

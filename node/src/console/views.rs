@@ -6,6 +6,7 @@ use cairn_api::SnapshotInfo;
 use cairn_machine::{Payload, PersistenceId, StoredEvent};
 
 use super::format;
+use super::notes::{self, Note};
 use super::payload::{self, Decoded};
 
 /// The size of the one-line form of a payload.
@@ -126,6 +127,10 @@ pub(super) struct EventView {
     pub time: String,
     pub writer: String,
     pub is_deleted: bool,
+    pub is_skipped: bool,
+    /// Whether the visitor may not read its content.
+    pub is_withheld: bool,
+    pub notes: Vec<Note>,
     pub tags: Vec<String>,
     pub adapter_manifest: String,
     pub payload: PayloadView,
@@ -144,9 +149,12 @@ impl EventView {
             number: event.sequence_number.0,
             write_first: stored.write_first.0,
             position: stored.position.0,
-            time: format::time(stored.timestamp.0),
+            time: format::stored_time(stored.timestamp.0),
             writer: stored.writer.as_str().to_owned(),
             is_deleted: stored.deleted,
+            is_skipped: stored.repair.skipped,
+            is_withheld: stored.repair.withheld,
+            notes: notes::of(id, stored),
             tags: event.tags.clone(),
             adapter_manifest: event.adapter_manifest.clone(),
             payload: PayloadView::of(&event.payload, detail),
@@ -172,7 +180,7 @@ impl SnapshotView {
                 .timestamp
                 .checked_mul(1000)
                 .filter(|micros| jiff::Timestamp::from_microsecond(*micros).is_ok())
-                .map_or_else(|| info.timestamp.to_string(), format::time),
+                .map_or_else(|| info.timestamp.to_string(), format::stored_time),
             manifest: info.manifest.clone(),
             size: format::size(info.bytes_total),
             writer: info.writer.as_str().to_owned(),

@@ -1,6 +1,7 @@
 //! The web console over HTTP. `console/key.rs` covers the key, `access/console.rs` tokens, and `../browser` the scripts.
 
 mod key;
+mod repairs;
 mod search;
 
 use std::io::{self, Read};
@@ -202,10 +203,15 @@ async fn events_are_paged_in_both_directions_and_only_a_page_is_read() {
     let newest_first: Vec<_> = numbers.iter().rev().copied().collect();
     let before = events_read(&cluster).await;
     assert_eq!(get(&cluster, "/journal?id=a").await.numbers(), newest_first[..25]);
-    assert_eq!(events_read(&cluster).await - before, 25);
+    assert_eq!(events_read(&cluster).await - before, 26, "one event of look-ahead");
     assert_eq!(walk(&cluster, "/journal?id=a", "next").await.iter().flat_map(Page::numbers).collect::<Vec<_>>(), newest_first);
     let forward = walk(&cluster, "/journal?id=a&from=0", "prev").await;
     assert_eq!(forward.iter().rev().flat_map(Page::numbers).collect::<Vec<_>>(), newest_first);
+
+    // The numbers below 3 were never used, so there is no older page.
+    for path in ["/journal?id=a&from=3", "/journal?id=a&to=75"] {
+        assert_eq!(get(&cluster, path).await.link("next"), None, "{path}");
+    }
 
     for (to, permanent) in [(6, true), (9, false)] {
         let request = v1::DeleteToRequest { persistence_id: "a".into(), to, permanent, ..Default::default() };
@@ -213,7 +219,7 @@ async fn events_are_paged_in_both_directions_and_only_a_page_is_read() {
     }
     let oldest = get(&cluster, "/journal?id=a&to=12").await;
     assert_eq!((oldest.numbers(), oldest.body.matches("event deleted").count(), oldest.link("next")), (vec![12, 9], 1, None));
-    get(&cluster, "/event?id=a&number=6").await.assert(404, "may have been deleted");
+    get(&cluster, "/event?id=a&number=6").await.assert(404, "up to 6 are permanently deleted");
 }
 
 #[tokio::test]
@@ -288,13 +294,14 @@ async fn bad_addresses_get_an_explanation() {
         ("/journal?id=a&to=".to_owned(), 200, "data-number"),
         ("/jour".to_owned(), 404, "no page at this address"),
         ("/journals/a/b".to_owned(), 404, "href=\"../../assets/console.css"),
-        ("/journal?id=+".to_owned(), 400, "blank"),
+        ("/journal?id=+".to_owned(), 400, "The persistence id is blank."),
+        ("/consumers?group=a+b".to_owned(), 400, "“a b” is not the name of a consumer group."),
         ("/journal?id=a&to=-1".to_owned(), 400, "not a sequence number"),
         ("/journal?id=b".to_owned(), 404, "There is no journal"),
         (format!("/journal?id=a&from={max}"), 200, "No events here"),
         (format!("/event?id=a&number={max}"), 404, "no event"),
         (format!("/snapshot?id=a&number={max}"), 404, "no snapshot"),
-        (format!("/journals?prefix={long}"), 400, "1024"),
+        (format!("/journals?prefix={long}"), 400, "the limit is 1024."),
         (format!("/tags?tag={long}"), 400, "at most 256 bytes"),
         ("/tags?tag=t&after=1".to_owned(), 400, "may have been cut off"),
         (format!("/tags?tag=t&after={max}.{max}"), 200, "No more events"),
@@ -407,6 +414,14 @@ async fn pages_go_to_the_first_event_at_or_after_a_time() {
             get(&cluster, &format!("/journal?id=a&time={time}")).await.body,
             get(&cluster, "/journal?id=a&at=31").await.body
         );
+    }
+    for path in ["/journal?id=a&time=1970-02-01&at=80", "/journal?id=a&to=40&at=80"] {
+        get(&cluster, path).await.assert(200, "data-number=\"80\" aria-current");
+    }
+    for path in ["/journal?id=a&time=31.31.", "/journal?id=a&at=31.31.", "/tags?tag=t&since=31.31."] {
+        let page = get(&cluster, path).await;
+        page.assert(400, "value=\"31.31.\"");
+        page.assert(400, "id=\"mistake\"");
     }
     get(&cluster, "/journal?id=a&time=1999-01-01").await.assert(200, "There is no event from 1999-01-01 00:00:00.000 on");
     get(&cluster, "/journal?id=a&time=yesterday").await.assert(400, "is not a time");

@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 import unittest
+from typing import Any
 from urllib.parse import urlsplit
 
 from playwright.sync_api import Browser, Locator, expect, sync_playwright
@@ -33,13 +34,17 @@ class Console(unittest.TestCase):
         cls.browser = cls.enterClassContext(playwright.chromium.launch(executable_path=os.environ["CHROMIUM"], args=arguments))
 
     def setUp(self) -> None:
-        # The certificate's authority exists only in the test.
-        context = self.browser.new_context(ignore_https_errors=True, permissions=["clipboard-read", "clipboard-write"])
-        self.page = self.enterContext(context).new_page()
-        self.page.set_default_timeout(TIMEOUT * 1000)
         self.problems: list[str] = []
         self.origins: set[str] = set()
         self.requests: list[str] = []
+        self.new_page()
+
+    def new_page(self, **options: Any) -> None:
+        # The certificate's authority exists only in the test.
+        permissions = ["clipboard-read", "clipboard-write"]
+        context = self.browser.new_context(ignore_https_errors=True, permissions=permissions, **options)
+        self.page = self.enterContext(context).new_page()
+        self.page.set_default_timeout(TIMEOUT * 1000)
         self.page.expose_function("report", lambda problem: self.problems.append(problem))
         self.page.add_init_script("addEventListener('securitypolicyviolation', (event) => report(event.violatedDirective))")
         self.page.on("pageerror", lambda error: self.problems.append(str(error)))
@@ -243,13 +248,74 @@ class Journals(Console):
         cells = self.page.locator("#audit tbody tr", has_text="journal replace").locator("td")
         expect(cells).to_contain_text(["journal replace", "repaired|1", "event 1: payload", MARKUP])
         expect(self.page.locator("main").locator("img, script")).to_have_count(0)
-        cells.get_by_role("link").click()
-        expect(self.page.locator("h1")).to_have_text("repaired|1")
+        cells.get_by_role("link", name="event 1").click()
+        expect(self.page.locator(".title")).to_have_text("Event 1Replaced")
+
+    def test_repairs_reach_an_open_page_whose_commands_undo_them(self) -> None:
+        name = "-it's $(live)"
+        self.cluster.cairn("journal", "append", "--", name, "first", "private", "twice")
+        self.open_journal(name)
+        contents = self.events.locator(".content")
+        expect(contents).to_have_text(["twice", "private", "first"])
+        self.cluster.cairn("journal", "replace", "--text", "redacted", "--", name, "2")
+        self.cluster.cairn("journal", "skip", "--", name, "3")
+        self.cluster.cairn("journal", "delete-to", "--", name, "1")
+        expect(contents).to_have_text(["Skippedtwice", "Replacedredacted", "Deletedfirst"])
+        self.assertNotIn("private", self.page.content())
+
+        # An open event pauses the tail, but is kept true.
+        self.events.nth(1).locator("summary").click()
+        expect(self.page.locator("#live")).to_have_text("Paused")
+        for command in self.page.locator(".note code").all_text_contents():
+            script = f'cairn() {{ "$CAIRN" "$@"; }}; {command}'
+            variables = self.cluster.variables | {"CAIRN": os.environ["CAIRN"]}
+            subprocess.run(["sh", "-c", script], check=True, cwd=self.cluster.directory, env=variables, capture_output=True)
+        expect(contents).to_have_text(["twice", "Replacedprivate", "first"])
+        expect(self.page.locator(".event[aria-current][open] pre")).to_have_text("private")
+
+    def test_address_wins_over_a_time_and_a_mistyped_time_can_be_corrected(self) -> None:
+        self.append("timed", "first", "second")
+        self.open_journal("timed")
+        expect(self.events).to_have_count(2)
+        field, marked = self.page.get_by_label("Go to time"), self.page.locator(".event[aria-current] .preview")
+        field.fill("2020-13-01")
+        self.page.keyboard.press("Enter")
+        expect(self.page.locator("#mistake")).to_contain_text("2020-13-01")
+        expect(field).to_have_value("2020-13-01")
+        field.fill("2020-12-01")
+        self.page.keyboard.press("Enter")
+        expect(marked).to_have_text("first")
+        self.events.first.locator("summary").click()
+        expect(self.page).to_have_url(re.compile(r"\?id=timed&at=2$"))
+        self.page.reload()
+        expect(marked).to_have_text("second")
+
+    def test_chart_has_round_ticks_and_distinct_names_and_returns_to_the_present(self) -> None:
+        self.new_page(has_touch=True)
+        self.open(f"tags?key={self.cluster.console_key(NODES[0])}")
+        self.page.add_script_tag(url="assets/uplot.js")
+        self.page.add_style_tag(url="assets/uplot.css")
+        ticks = self.page.evaluate("""async () => {
+            const { Chart, TIME } = await import("./assets/chart.js");
+            document.querySelector("main").innerHTML = '<figure id="lag"><div class="reading"></div><div class="plot"></div>';
+            const chart = new Chart("lag", TIME);
+            for (const [seconds, lag] of [[0, 5], [30, 200]]) {
+                chart.add(seconds, new Map([["billing-20250331", lag], ["billing-20260331", 0]]));
+            }
+            await new Promise(requestAnimationFrame);
+            return chart.plot.axes[1]._values;
+        }""")
+        self.assertEqual(ticks, ["0 min", "1 min", "2 min", "3 min"])
+        expect(self.page.locator(".reading span")).to_have_text(["billing-20250331", "billing-20260331"])
+        self.page.locator(".u-over").tap(position={"x": 5, "y": 20})
+        for reading in ["5 s", "3 min 20 s"]:
+            expect(self.page.locator(".reading b").first).to_have_text(reading)
 
     def test_pages_fit_a_phone(self) -> None:
         long = "x" * 300
         self.append(long, long, "--manifest", long, "--tag", long[:200])
-        self.page.set_viewport_size({"width": 390, "height": 800})
+        self.cluster.cairn("journal", "replace", long, "1", "--text", "y" * 300, "--reason", long[:200])
+        self.page.set_viewport_size({"width": 320, "height": 800})
         self.open_journal(long)
         self.cluster.cairn("consumer", "create", long[:128], "--prefix", long)
         paths = ["", "journals", f"journal?id={long}", f"event?id={long}&number=1&hex=true", f"tags?tag={long[:200]}"]
@@ -257,7 +323,11 @@ class Journals(Console):
             self.assertEqual(self.open(path), 200)
             for summary in self.page.locator("summary").all():
                 summary.click()
-            self.assertLessEqual(self.page.evaluate("document.documentElement.scrollWidth"), 390, path)
+            self.assertLessEqual(self.page.evaluate("document.documentElement.scrollWidth"), 320, path)
+            for table in self.page.locator(".stacked").all():
+                self.assertTrue(table.evaluate("table => table.scrollWidth <= table.clientWidth"), path)
+        expect(self.page.locator("#groups .tag")).to_be_visible()
+        self.page.set_viewport_size({"width": 390, "height": 800})
         self.open("")
         expect(self.page.locator("#shards tbody tr").last).to_be_in_viewport()
         self.assertEqual(self.open("no/such/page"), 404)
@@ -298,12 +368,14 @@ class Consumers(Console):
         expect(self.page.locator("#members td").nth(1)).to_have_text("1,024")
         expect(self.page.locator("#blocked td").first).to_have_text(MARKUP)
         expect(self.page.locator("main").locator("img, script")).to_have_count(0)
+        self.page.set_viewport_size({"width": 390, "height": 800})
+        self.assertGreater(self.page.locator("#blocked td").last.evaluate("cell => cell.clientWidth"), 300)
         self.page.locator("#blocked").get_by_role("link").click()
         expect(self.page.locator("pre")).to_have_text("poison")
 
         self.page.go_back()
         cluster.cairn("consumer", "rm", "billing")
-        expect(self.page.locator("#alarms")).to_contain_text("billing")
+        expect(self.page.get_by_text("No consumer group has this name")).to_be_visible()
         expect(row).to_have_count(0)
 
 
@@ -393,3 +465,32 @@ class AccessControl(Console):
         expect(self.page.get_by_label("Token")).to_be_visible()
         self.assertNotIn("placed", self.page.content())
         self.assertEqual(self.page.context.cookies(), [])
+
+    def test_certificate_signs_in_on_every_page_with_its_own_grants(self) -> None:
+        cluster = self.cluster = self.enterContext(Cluster(NODES[:1]))
+        cluster.cairn("certs", "ca")
+        cluster.cairn("certs", "node", "node", "--host", "127.0.0.1")
+        grants = {"operator": 'roles = ["admin"]\nwrite = [""]', "support": 'read = ["order|"]'}
+        for name in [*grants, "unlisted"]:
+            cluster.cairn("certs", "client", name)
+        entries = [f'[principals.{name}]\ncertificates = ["{name}"]\n{text}\n' for name, text in grants.items()]
+        (cluster.directory / "auth.toml").write_text("".join(entries))
+        files = {"CA": "ca.crt", "CERT": "operator.crt", "KEY": "operator.key"}
+        cluster.variables |= {f"CAIRN_TLS_{name}": f"certs/{file}" for name, file in files.items()}
+        tls = 'cert_file = "certs/node.crt", key_file = "certs/node.key", client_ca_file = "certs/ca.crt"'
+        cluster.start(1, f'tls = {{ {tls} }}\nauth.file = "auth.toml"')
+        self.append("order|1", "placed")
+        self.append("invoice|1", "private")
+        cluster.cairn("consumer", "create", "billing")
+
+        for name, pages in {
+            "operator": {"storage": (200, "2 events"), "audit": (200, "consumer create"), "consumers": (200, "billing")},
+            "support": {"storage": (200, "1 event "), "audit": (403, "the role admin"), "consumers": (200, "that you may see")},
+            "unlisted": dict.fromkeys(["storage", "audit", "consumers"], (401, "Sign in")),
+        }.items():
+            stem, origin = cluster.directory / "certs" / name, f"https://{cluster.addresses[NODES[0]]['http']}"
+            self.new_page(client_certificates=[{"origin": origin, "certPath": f"{stem}.crt", "keyPath": f"{stem}.key"}])
+            for path, (status, text) in pages.items():
+                self.assertEqual(self.open(path, scheme="https"), status, (name, path))
+                expect(self.page.locator("main")).to_contain_text(text)
+                expect(self.page.locator(".principal")).to_have_text([name] if name in grants else [])

@@ -1,6 +1,6 @@
 // Refreshes the cluster page, and draws its charts from the differences between the counters of consecutive pages.
 
-import { Chart, formatCount, formatCountTick, formatSeconds } from "./chart.js";
+import { Chart, COUNT, TIME } from "./chart.js";
 import { poll } from "./console.js";
 
 const INTERVAL_MS = 2000;
@@ -24,9 +24,9 @@ function gained(now, before, name) {
   return counts.every((count) => count >= 0) ? counts : null;
 }
 
-const appends = new Chart("appends", formatCount, formatCountTick);
-const latency = new Chart("latency", formatSeconds, formatSeconds);
-const syncs = new Chart("syncs", formatSeconds, formatSeconds);
+const appends = new Chart("appends", COUNT);
+const latency = new Chart("latency", TIME);
+const syncs = new Chart("syncs", TIME);
 let previous;
 
 function record(page) {

@@ -12,7 +12,7 @@ export function element(name, className, text) {
   return made;
 }
 
-async function fetchPage(address) {
+export async function fetchPage(address) {
   const response = await fetch(address, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
   // Access has ended. The reloaded page says why, and shows no data.
   if (response.status === 401 || response.status === 403) location.reload();
@@ -96,7 +96,7 @@ export async function poll(intervalMs, address, onPage) {
     try {
       const fresh = await fetchPage(address());
       for (const region of document.querySelectorAll("[data-live]")) patch(region, fresh.getElementById(region.id));
-      onPage(fresh);
+      await onPage(fresh);
       isCurrent = true;
     } catch (error) {
       console.debug("cannot refresh the page", error);

@@ -1,12 +1,12 @@
 // Refreshes the page of the consumer groups, and charts their lag.
 
-import { Chart, COLOURS, formatCount, formatCountTick, formatSeconds } from "./chart.js";
+import { Chart, COLOURS, COUNT, TIME } from "./chart.js";
 import { poll } from "./console.js";
 
 const INTERVAL_MS = 2000;
 
-const events = new Chart("lag-events", formatCount, formatCountTick);
-const time = new Chart("lag-time", formatSeconds, formatSeconds);
+const events = new Chart("lag-events", COUNT);
+const time = new Chart("lag-time", TIME);
 // The largest lag in events that this page has seen of each group. Choosing by the current one would make the lines come and go.
 const peaks = new Map();
 let shown = [];

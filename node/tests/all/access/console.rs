@@ -41,7 +41,7 @@ async fn nothing_is_served_without_a_valid_token() {
     let secured = Secured::start_with(1, 1, &policy(&[]), open).await;
     secured.seed("b-1", 1).await;
     let forged = format!("{}x", secured.sign_in(ROOT).await);
-    for path in DATA_PAGES.into_iter().chain(["/", "/journals", "/consumers", "/storage"]) {
+    for path in DATA_PAGES.into_iter().chain(["/", "/journals", "/consumers", "/storage", "/audit"]) {
         for header in ["Accept: */*", "Authorization: Bearer wrong", &forged] {
             let page = secured.page(path, header).await;
             page.assert(401, "name=\"token\"");
@@ -85,7 +85,7 @@ async fn session_has_the_current_grants_of_its_token() {
     }
     // The refusal does not say whether the journal exists.
     for path in DATA_PAGES[..5].iter().chain(&["/journal?id=b-3"]) {
-        secured.page(path, &session).await.assert(403, "has no `read` grant");
+        secured.page(path, &session).await.assert(403, "has no <code>read</code> grant");
     }
     let cluster = secured.page("/", &session).await;
     cluster.assert(200, "Latency and sync time are hidden");
@@ -95,7 +95,7 @@ async fn session_has_the_current_grants_of_its_token() {
     secured.page("/", &watcher).await.assert(200, "bounds");
     assert_eq!(secured.page("/metrics", &watcher).await.status, 401, "a session is only for the console");
     for path in DATA_PAGES {
-        secured.page(path, &watcher).await.assert(403, "has no `read` grant");
+        secured.page(path, &watcher).await.assert(403, "has no <code>read</code> grant");
     }
     assert_eq!(secured.post("/sign-out", &watcher, "").await.status, 303);
     assert_eq!(secured.page("/", &watcher).await.status, 401);

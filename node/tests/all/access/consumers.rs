@@ -49,6 +49,7 @@ async fn group_is_consumed_and_shown_only_within_the_grants() {
     for (token, shows_group, shows_id) in [("member", true, true), ("monitor", true, false), ("only_events", false, false)] {
         let page = secured.page("/consumers?group=billing", &format!("Authorization: Bearer {token}")).await.body;
         assert_eq!([page.contains("data-group"), page.contains("secret")], [shows_group, shows_id], "{token}: {page}");
+        assert_eq!([page.contains("that you may see has this name"), page.contains("create")], [!shows_group, false], "{page}");
     }
 
     secured.apply(&policy(&[("member", "read = ['billing']")])).await;

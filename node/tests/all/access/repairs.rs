@@ -42,3 +42,19 @@ async fn admin_also_needs_a_grant_on_the_id_and_is_named_in_the_trail() {
     shown.assert(200, "journal replace");
     assert!(shown.body.contains("a%3Cscript%3E") && !shown.body.contains(id) && !shown.body.contains("secret"), "{}", shown.body);
 }
+
+#[tokio::test]
+async fn console_shows_the_content_of_a_skipped_event_only_to_an_admin() {
+    let secured = Secured::start(1, 1, &policy(PRINCIPALS)).await;
+    secured.seed("a", 1).await;
+    for change in [payload("secret"), v1::repair_request::Change::Skip(true)] {
+        secured.unary::<()>(ROOT, "Maintenance/Repair", &request("a", 1, change)).await.unwrap();
+    }
+    for path in ["/journal?id=a", "/event?id=a&number=1", "/tags?tag=tag"] {
+        for (token, is_admin) in [("reading", true), ("writer", false)] {
+            let page = secured.page(path, &format!("Authorization: Bearer {token}")).await;
+            page.assert(200, "skip --undo");
+            assert_eq!(["secret", "sha256"].map(|text| page.body.contains(text)), [is_admin; 2], "{token}: {}", page.body);
+        }
+    }
+}
