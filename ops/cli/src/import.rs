@@ -17,7 +17,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use cairn_client::internals::check_atomic_write;
-use cairn_client::{Cairn, Write};
+use cairn_client::{Cairn, Source, Write};
 use cairn_machine::limits::{IMPORT_BYTES_MAX, PERSISTENCE_ID_BYTES_MAX};
 use cairn_machine::{Event, Invalid, Origin, PersistenceId, SequenceNumber, StoredEvent, WriteReply, WriterId, check_size};
 use futures::{Stream, TryStreamExt};
@@ -61,6 +61,8 @@ pub struct InputWrite {
     pub origins: Vec<Origin>,
     /// The events up to this number are logically deleted.
     pub deleted_to: SequenceNumber,
+    /// Its offset in [`ImportSettings::source`].
+    pub source_offset: Option<i64>,
     /// An upper bound of its encoded size.
     bytes: usize,
 }
@@ -88,7 +90,7 @@ impl InputWrite {
             bytes,
             IMPORT_BYTES_MAX - 2 * PERSISTENCE_ID_BYTES_MAX,
         )?;
-        Ok(Self { persistence_id, events, origins, deleted_to: SequenceNumber(0), bytes })
+        Ok(Self { persistence_id, events, origins, deleted_to: SequenceNumber(0), source_offset: None, bytes })
     }
 
     /// The first sequence number.
@@ -161,6 +163,8 @@ pub struct ImportSettings {
     pub appends: bool,
     /// Whether to store the origins. It holds for all writes, so that a cluster that refuses origins stores none of them.
     pub stores_origins: bool,
+    /// The source whose offsets are stored with the writes that have one. It needs the origins.
+    pub source: Option<Source>,
     /// By [key](key_of), the journals in which an [`InputDeletion`] covers earlier writes of the input, and up to where.
     pub deleted_later: BTreeMap<u128, SequenceNumber>,
     /// Maximum number of requests in flight, in the batches of all shards together.
@@ -179,6 +183,7 @@ impl ImportSettings {
             writer,
             appends: false,
             stores_origins: false,
+            source: None,
             deleted_later: BTreeMap::new(),
             requests_in_flight_max: 1024,
             writes_per_request_max: 64,

@@ -4,12 +4,14 @@
 //! - A run keeps no state of its own. It finds where to continue from both sides, so it can be interrupted at any time.
 //! - Events are stored in the source's order, and only up to a point below which no transaction can still commit.
 //! - Whatever resembles persistence data is copied and compared, or [named](tables). A doubt is an [obstacle](obstacles).
+//! - Each event is stored with its offset in the source, by which the cluster notices and remembers a disorder.
 //! - Only journals whose writer is this source's are changed.
 
 pub mod connection;
 mod journals;
 mod obstacles;
 pub mod offsets;
+mod recording;
 mod rows;
 pub mod schema;
 pub mod source;
@@ -32,6 +34,8 @@ use crate::import::{self, ImportSettings, Imported, Input, InputDeletion, InputW
 use crate::progress;
 use journals::{Journals, Pair};
 use obstacles::Obstacles;
+use offsets::Subject;
+pub use recording::recorded_sources;
 use schema::{STATE, STATE_DELETED};
 use source::Source;
 use survey::{Account, Survey, removed_snapshots, survey};
@@ -53,8 +57,10 @@ pub struct Migrated {
     events_compared: u64,
     /// Journals in which the two sides differ.
     pub different_journals: u64,
-    /// Places where a shard's order departs from the source's.
+    /// Places where a shard's order departs from the source's. It is at least 1 if an earlier run found one.
     pub out_of_order: u64,
+    /// The cluster's name for the source. `None` if the cluster does not have its offsets.
+    source: Option<String>,
 }
 
 struct Run<'a> {
@@ -63,6 +69,7 @@ struct Run<'a> {
     /// The query for events, with keys that never decrease within a journal.
     events: String,
     survey: Survey,
+    stores_offsets: bool,
 }
 
 /// Brings the cluster up to the source's point. Differences that remain are printed and counted. Journals that the source lacks
@@ -76,8 +83,9 @@ pub async fn migrate(source: &Source, cairn: &Cairn, deletes_missing: bool) -> a
     let surveying = async |bar: &ProgressBar| survey(source, cairn, &mut journals, deletes_missing, &obstacles, bar).await;
     let survey = shown(progress::spinner("survey"), surveying).await?;
     let events = &source.schema.events;
-    let run =
-        Run { source, cairn, events: if survey.is_unordered { rows::with_due_keys(events) } else { events.clone() }, survey };
+    let events = if survey.is_unordered { rows::with_due_keys(events) } else { events.clone() };
+    let stores_offsets = recording::is_possible(cairn, source, survey.is_begun).await?;
+    let run = Run { source, cairn, events, survey, stores_offsets };
     let Survey { missing_events, states, snapshots, journals: count, .. } = run.survey;
     let events = shown(progress::bar("events", missing_events), async |bar| run.copy_events(bar).await).await?;
     let states = shown(progress::bar("states", states), async |bar| run.copy_states(bar).await).await?;
@@ -94,6 +102,7 @@ pub async fn migrate(source: &Source, cairn: &Cairn, deletes_missing: bool) -> a
         events_compared: verified.events,
         different_journals: verified.different_journals,
         out_of_order: events.out_of_order,
+        source: stores_offsets.then(|| source.writer.as_str().to_owned()),
     })
 }
 
@@ -105,22 +114,43 @@ async fn shown<T>(bar: ProgressBar, stage: impl AsyncFnOnce(&ProgressBar) -> any
 }
 
 impl Run<'_> {
-    async fn import(&self, inputs: impl Stream<Item = anyhow::Result<Input>>, bar: &ProgressBar) -> anyhow::Result<Imported> {
-        let settings =
-            ImportSettings { writer: self.source.writer.clone(), appends: true, stores_origins: true, ..ImportSettings::new() };
-        import::import(inputs, self.cairn, &settings, bar).await
+    /// `rows` tells that the inputs are all missing rows of that subject, up to the point.
+    async fn import(
+        &self,
+        inputs: impl Stream<Item = anyhow::Result<Input>>,
+        rows: Option<Subject>,
+        bar: &ProgressBar,
+    ) -> anyhow::Result<Imported> {
+        let source = rows.filter(|_| self.stores_offsets).map(|subject| recording::named(self.source, subject));
+        let writer = self.source.writer.clone();
+        let settings = ImportSettings { writer, appends: true, stores_origins: true, source, ..ImportSettings::new() };
+        let mut imported = import::import(inputs, self.cairn, &settings, bar).await?;
+        if let Some(named) = settings.source.as_ref().filter(|_| imported.incomplete_journals == 0) {
+            let point = if rows == Some(Subject::Events) { self.source.point.events } else { self.source.point.states };
+            imported.out_of_order = imported.out_of_order.max(recording::finish(self.cairn, named, point).await?.into());
+        }
+        Ok(imported)
     }
 
     async fn copy_events(&self, bar: &ProgressBar) -> anyhow::Result<Imported> {
-        let Some(first_key) = self.survey.first_key else { return Ok(Imported::default()) };
+        // A cluster without the offsets does not remember a disorder, so the order of all events is compared again.
+        let compares_all = self.survey.is_begun && !self.stores_offsets;
+        let Some(first_key) = compares_all.then_some(i64::MIN + 1).or(self.survey.first_key) else {
+            return self.import(stream::empty(), Some(Subject::Events), bar).await;
+        };
         let mut reader = self.source.reader().await?;
         let writes = rows::writes(&mut reader, &self.events, first_key..=self.source.point.events, rows::IN_ORDER);
-        self.import(writes.inspect_ok(|_| bar.inc(1)).map_ok(Input::Write), bar).await.context("copy the events")
+        self.import(writes.inspect_ok(|_| bar.inc(1)).map_ok(Input::Write), Some(Subject::Events), bar)
+            .await
+            .context("copy the events")
     }
 
     async fn copy_states(&self, bar: &ProgressBar) -> anyhow::Result<Imported> {
         let mut reader = self.source.reader().await?;
-        self.import(self.changed_states(&mut reader, bar).map_ok(Input::Write), bar).await.context("copy the durable states")
+        let rows = (self.survey.states > 0).then_some(Subject::States);
+        self.import(self.changed_states(&mut reader, bar).map_ok(Input::Write), rows, bar)
+            .await
+            .context("copy the durable states")
     }
 
     /// The durable states that the cluster lacks. One that was deleted and created again gets the cluster's next revision.
@@ -165,7 +195,7 @@ impl Run<'_> {
             anyhow::Ok(stream::iter(inputs.into_iter().map(Ok)))
         };
         let inputs = journals.pairs(self.cairn).await?.map_ok(prepare).try_buffered(READS_MAX).try_flatten();
-        self.import(inputs, bar).await.context("apply the deletions")?;
+        self.import(inputs, None, bar).await.context("apply the deletions")?;
         Ok(unmarked.get())
     }
 

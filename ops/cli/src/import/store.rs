@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use std::iter::Peekable;
 
 use anyhow::Context;
-use cairn_client::{Deletion, Error, ImportedWrite, Write};
+use cairn_client::{Deletion, Error, ImportedWrite, SourceOffsets, Write};
 use cairn_machine::limits::PIPELINE_MESSAGE_REQUESTS_MAX;
 use cairn_machine::{PersistenceId, Position, Refusal, SequenceNumber, Slice, WriteOutcome};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -21,10 +21,10 @@ use crate::exit::{Exit, ExitError};
 const REQUEST_COST_MAX: usize = 16 * 1024;
 /// A costlier batch could be split over Raft entries, of which the first may fail and the second succeed.
 const BATCH_COST_MAX: usize = 256 * 1024;
-/// The encoded writer id, epoch, expected number, marks and lengths of a request.
-const REQUEST_HEADER_BYTES_MAX: usize = 100;
-/// The encoded numbers and lengths of an atomic write.
-const WRITE_HEADER_BYTES_MAX: usize = 32;
+/// The encoded writer id, source, epoch, expected number, marks and lengths of a request.
+const REQUEST_HEADER_BYTES_MAX: usize = 150;
+/// The encoded numbers, lengths and source offset of an atomic write.
+const WRITE_HEADER_BYTES_MAX: usize = 42;
 
 /// An upper bound of what an atomic write adds to the cost that a node assigns to its request.
 fn cost_of(write: &InputWrite) -> usize {
@@ -122,8 +122,10 @@ impl<'a> Store<'a> {
             // A request that is alone in its batch overtakes nothing.
             let request_cost_max = if batch.requests.len() == 1 { BATCH_COST_MAX } else { REQUEST_COST_MAX };
             let mut cost = cost_of(input);
-            let extends = batch.requests.last().is_some_and(|ImportedWrite { write, marks, .. }| {
+            let source = settings.source.as_ref().zip(input.source_offset);
+            let extends = batch.requests.last().is_some_and(|ImportedWrite { write, marks, source: offsets, .. }| {
                 write.persistence_id == input.persistence_id
+                    && offsets.is_some() == source.is_some()
                     && marks.skipped.0 == 0
                     && write.atomic_writes.len() < settings.writes_per_request_max
                     && request_cost + cost <= request_cost_max
@@ -152,6 +154,10 @@ impl<'a> Store<'a> {
             request.marks.deleted_to = request.marks.deleted_to.max(marks.deleted_to);
             request.marks.removed_to = request.marks.removed_to.max(marks.removed_to);
             request.marks.skipped = marks.skipped;
+            if let Some((source, offset)) = source {
+                let new = || SourceOffsets { source: source.clone(), offsets: Vec::new() };
+                request.source.get_or_insert_with(new).offsets.push(offset);
+            }
             if settings.stores_origins {
                 request.origins.extend(origins);
             }

@@ -1,16 +1,28 @@
-//! Converts the offsets of the source's projections. In each shard, an offset becomes the position of the last row up to it.
+//! Converts the stored offsets of Pekko and Akka Projections: [numbers], and the timestamps of R2DBC.
+//!
+//! Invariants
+//! - A converted offset is before every event that its projection has not handled, and after all others. Otherwise it is refused.
+//! - A projection that may read another source is not changed.
 
-use anyhow::Context;
+pub mod numbers;
+mod progress;
+pub mod ranges;
+mod timestamps;
+mod unrecorded;
+
+use std::fmt::Write;
+use std::time::Duration;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use cairn_api::Offset;
-use cairn_client::Cairn;
-use cairn_machine::{PersistenceId, Position, Slice};
-use sqlx::{AssertSqlSafe, PgConnection, raw_sql};
+use cairn_client::{Cairn, SourceInfo, SourceKind};
+use cairn_machine::Position;
+use serde::Serialize;
+use sqlx::PgConnection;
 
 use super::schema::Table;
-use super::source::Source;
-use super::{last_event, rows};
 use crate::exit::{Exit, ExitError};
+use ranges::Instance;
 
 /// What a projection reads. The source counts the two separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -21,148 +33,164 @@ pub enum Subject {
     States,
 }
 
-/// Converts the offsets of one subject.
+impl Subject {
+    /// The kind of its offsets in the JDBC and SQL plugins.
+    pub fn numbers(self) -> SourceKind {
+        if self == Self::Events { SourceKind::EventNumbers } else { SourceKind::StateNumbers }
+    }
+
+    /// The kind of its offsets in R2DBC.
+    pub fn times(self) -> SourceKind {
+        if self == Self::Events { SourceKind::EventTimes } else { SourceKind::StateTimes }
+    }
+}
+
+/// Which projections to convert, and what their tables do not tell.
+#[derive(Debug)]
+pub struct Selection<'a> {
+    /// Their names. If it is empty, all that read the migrated journal are converted.
+    pub projections: &'a [String],
+    /// The only offset table to read.
+    pub table: Option<&'a str>,
+    /// The keys with which an R2DBC projection runs now.
+    pub instances: &'a [Instance],
+    /// For how long R2DBC keeps the row of a handled event.
+    pub time_window: Option<Duration>,
+    /// Whether an offset may be before events that were handled.
+    pub allows_repeats: bool,
+    /// The id of the plugin's offset serializer.
+    pub serializer_id: i32,
+}
+
+/// The result of a conversion. The names are a stable interface.
+#[derive(Debug, Default, Serialize)]
+pub struct Script {
+    /// One transaction that replaces the offsets. It changes nothing if it runs again, or if the offsets have moved.
+    pub statements: Vec<String>,
+    /// The projections that it converts.
+    pub converted: Vec<Projection>,
+    /// The projections that it does not touch.
+    pub left_alone: Vec<Projection>,
+}
+
+/// What happens to a projection.
+#[derive(Debug, Serialize)]
+pub struct Projection {
+    /// Its name.
+    pub name: String,
+    /// The table that has its old offsets.
+    pub table: String,
+    /// Its keys, or why it is left alone.
+    pub detail: String,
+}
+
+/// The conversion of the offsets in one database.
 pub struct Converter<'a> {
-    source: &'a Source,
     cairn: &'a Cairn,
-    subject: Subject,
-    reader: PgConnection,
+    selection: &'a Selection<'a>,
+    tables: &'a [Table],
+    connection: PgConnection,
+    script: Script,
 }
 
 impl<'a> Converter<'a> {
-    /// Opens a connection of its own.
+    /// `tables` are all those of the database of `connection`.
+    pub fn new(cairn: &'a Cairn, selection: &'a Selection<'a>, tables: &'a [Table], connection: PgConnection) -> Self {
+        Self { cairn, selection, tables, connection, script: Script::default() }
+    }
+
+    /// Converts both kinds of offset. `numbers` is only opened if the database has such offsets.
     ///
     /// # Errors
-    /// If that fails, or no subject is given although the source has both.
-    pub async fn open(source: &'a Source, cairn: &'a Cairn, subject: Option<Subject>) -> anyhow::Result<Self> {
-        let mut reader = source.reader().await?;
-        let has_states = format!("SELECT EXISTS ({})", source.schema.states);
-        if subject.is_none() && sqlx::query_scalar(AssertSqlSafe(has_states)).fetch_one(&mut reader).await? {
-            let message = "the source has durable states, and an offset does not say what it counts; pass --of events or --of states, \
-                           with --projection NAME if there are projections of both";
-            return Err(ExitError::new(Exit::Usage, message).into());
+    /// If there is nothing to convert, or an offset of the migrated journal cannot be converted exactly.
+    pub async fn script(mut self, numbers: impl AsyncFnOnce() -> anyhow::Result<numbers::Numbers<'a>>) -> anyhow::Result<Script> {
+        self.convert_timestamps().await?;
+        let stored = self.stored_numbers().await?;
+        if !stored.is_empty() {
+            self.convert_numbers(stored, numbers().await?).await?;
         }
-        Ok(Self { source, cairn, subject: subject.unwrap_or(Subject::Events), reader })
-    }
-
-    fn rows(&self) -> &'a str {
-        if self.subject == Subject::Events { &self.source.schema.events } else { &self.source.schema.states }
-    }
-
-    /// The offset after all rows with a key up to `key`.
-    ///
-    /// # Errors
-    /// If the cluster lacks such a row.
-    pub async fn convert(&mut self, key: i64) -> anyhow::Result<Offset> {
-        let (rows, shards) = (self.rows(), self.cairn.shards().await?);
-        let descending = rows::IN_ORDER.replace(',', " DESC,") + " DESC";
-        let declare =
-            format!("DECLARE newest CURSOR FOR SELECT id, number FROM ({rows}) e WHERE key <= {key} ORDER BY {descending}");
-        raw_sql(AssertSqlSafe(declare)).execute(&mut self.reader).await?;
-        // A journal is stored in its own order, even where its keys decrease.
-        let last_due = format!(
-            "WITH e AS (SELECT number, key FROM ({rows}) e WHERE id = $1)
-             SELECT max(number) FROM e WHERE number < ALL (SELECT min(number) FROM e WHERE key > $2 HAVING count(*) > 0)"
-        );
-        let mut positions = vec![None; shards.into()];
-        while positions.contains(&None) {
-            let page: Vec<(String, i64)> =
-                sqlx::query_as("FETCH 256 FROM newest").persistent(false).fetch_all(&mut self.reader).await?;
-            if page.is_empty() {
-                break;
+        let Script { statements, converted, left_alone } = &mut self.script;
+        for name in self.selection.projections.iter().filter(|name| converted.iter().all(|each| each.name != **name)) {
+            if let Some(Projection { detail, .. }) = left_alone.iter().find(|each| each.name == *name) {
+                return Err(refused(format!("projection {name:?} cannot be converted: {detail}")));
             }
-            for (name, number) in page {
-                let id = PersistenceId::new(&*name)?;
-                let position = &mut positions[usize::from(Slice::of(&id).shard(shards).0)];
-                if position.is_none() {
-                    let query = sqlx::query_scalar::<_, Option<i64>>(AssertSqlSafe(&*last_due)).bind(&name).bind(key);
-                    if let Some(last) = query.fetch_one(&mut self.reader).await?.filter(|last| *last >= number) {
-                        *position = Some(self.position_of(id, rows::number(last)?.0).await?);
-                    }
-                }
+            let message = format!("this database has no such offset to convert: none of a projection {name:?}; check the name");
+            Err(ExitError::new(Exit::NotFound, message))?;
+        }
+        for (index, Projection { name, table, .. }) in converted.iter().enumerate() {
+            if let Some(other) = converted[..index].iter().find(|other| other.name == *name) {
+                let message = format!(
+                    "projection {name:?} has offsets in {} and in {table}; choose with --offset-table SCHEMA.NAME",
+                    other.table
+                );
+                Err(ExitError::new(Exit::Usage, message))?;
             }
         }
-        raw_sql("CLOSE newest").execute(&mut self.reader).await?;
-        Ok(Offset::new(self.cairn.cluster_id().await?, positions.into_iter().map(Option::unwrap_or_default).collect()))
+        if converted.is_empty() {
+            let mut message =
+                "this database has no such offset of a projection to convert; for offsets that are stored elsewhere, \
+                               name that database, or pass --offset or --time"
+                    .to_owned();
+            for Projection { name, detail, .. } in left_alone {
+                write!(message, "\nprojection {name:?} is left alone: {detail}")?;
+            }
+            return Err(ExitError::new(Exit::NotFound, message).into());
+        }
+        statements.insert(0, "BEGIN;".to_owned());
+        statements.push("COMMIT;".to_owned());
+        Ok(self.script)
     }
 
-    async fn position_of(&self, id: PersistenceId, number: u64) -> anyhow::Result<Position> {
-        let journal = self.cairn.journal_of(id.clone());
-        if journal.highest().await?.writer == self.source.writer {
-            let stored = match self.subject {
-                Subject::Events => journal.replay(number..=number).include_deleted().start().next().await?,
-                Subject::States => last_event(self.cairn, &id).await?.filter(|last| last.event.sequence_number.0 >= number),
-            };
-            if let Some(stored) = stored {
-                return Ok(stored.position);
-            }
-        }
-        let message = format!(
-            "the cluster does not have event {number} of {id:?} as it was migrated; convert offsets after the last run of `cairn migrate \
-             postgres`, and before the application starts"
-        );
-        Err(ExitError::new(Exit::Rejected, message).into())
-    }
-
-    /// The statements that replace the stored offsets of Pekko or Akka Projections. They change nothing if they run again.
-    ///
-    /// # Errors
-    /// If there is no such offset, or one cannot be converted.
-    pub async fn statements(&mut self, projections: &[String], serializer_id: i32) -> anyhow::Result<Vec<String>> {
-        let (mut statements, manifest) = (Vec::new(), format!("'{serializer_id}:C'"));
-        let tables = self.offset_tables("current_offset");
-        let selected = "(cardinality($1::text[]) = 0 OR projection_name = ANY($1))";
-        let names = "quote_literal(projection_name), quote_literal(projection_key)";
-        for Table { name: table, .. } in &tables {
-            let query =
-                format!("SELECT {names}, current_offset::int8 FROM {table} WHERE manifest = 'SEQ' AND {selected} ORDER BY 1, 2");
-            let stored: Vec<(String, String, i64)> =
-                sqlx::query_as(AssertSqlSafe(query)).bind(projections).fetch_all(&mut self.reader).await?;
-            for (name, key, number) in stored {
-                statements.push(format!(
-                    "UPDATE {table} SET manifest = {manifest}, current_offset = '{}' \
-                     WHERE projection_name = {name} AND projection_key = {key} AND manifest = 'SEQ' AND current_offset = '{number}';",
-                    text(&self.convert(number).await?)
-                ));
-            }
-        }
-        for times in self.offset_tables("timestamp_offset") {
-            // The offset is the projection's latest time, or just before the first event that it has missed in a journal that it knows.
-            let query = format!(
-                "SELECT {names}, least(max(time), min(missed) - 1) FROM (
-                    SELECT projection_name, projection_key, (extract(epoch FROM max(timestamp_offset))::numeric * 1000000)::int8 AS time,
-                        persistence_id, max(seq_nr) AS seen FROM {} WHERE {selected} GROUP BY 1, 2, 4) o,
-                 LATERAL (SELECT min(key) AS missed FROM ({}) e WHERE id = persistence_id AND number > seen) m
-                 GROUP BY projection_name, projection_key ORDER BY 1, 2",
-                times.name,
-                self.rows()
-            );
-            let stored: Vec<(String, String, i64)> =
-                sqlx::query_as(AssertSqlSafe(query)).bind(projections).fetch_all(&mut self.reader).await?;
-            for (name, key, time) in stored {
-                let table = tables.iter().find(|table| table.is_beside(times));
-                let missing =
-                    || ExitError::input(format!("create the projections' table for other offsets beside {}", times.name));
-                statements.push(format!(
-                    "INSERT INTO {} (projection_name, projection_key, current_offset, manifest, mergeable, last_updated) \
-                     VALUES ({name}, {key}, '{}', {manifest}, false, 0) ON CONFLICT DO NOTHING;",
-                    table.ok_or_else(missing)?.name,
-                    text(&self.convert(time).await?)
-                ));
-                // The projection would prefer these.
-                statements.push(format!("DELETE FROM {} WHERE projection_name = {name} AND projection_key = {key};", times.name));
-            }
-        }
-        let none = "this database has no such offset of a projection to convert; for offsets that are stored elsewhere, pass --offset or --time";
-        (!statements.is_empty()).then_some(statements).ok_or(ExitError::new(Exit::NotFound, none)).context("convert the offsets")
-    }
-
-    /// Those beside the journal, or else all: another schema may have the projections of another journal.
+    /// The selected tables of projections that have `column`.
     fn offset_tables(&self, column: &str) -> Vec<&'a Table> {
-        let all = self.source.tables.iter().filter(|table| table.has("projection_name") && table.has(column));
-        let (beside, others): (Vec<_>, _) = all.partition(|table| table.is_beside(&self.source.schema.tables[0]));
-        if beside.is_empty() { others } else { beside }
+        let is_selected = |table: &Table| table.is_readable && self.selection.table.is_none_or(|name| table.is_named(name));
+        self.tables.iter().filter(|table| table.has("projection_name") && table.has(column) && is_selected(table)).collect()
     }
+
+    fn manifest(&self) -> String {
+        format!("'{}:C'", self.selection.serializer_id)
+    }
+}
+
+impl Projection {
+    fn new(name: &str, table: &Table, detail: impl Into<String>) -> Self {
+        Self { name: name.to_owned(), table: table.name.clone(), detail: detail.into() }
+    }
+}
+
+/// The condition for the rows of the selected projections, whose names are the first parameter.
+const SELECTED: &str = "(cardinality($1::text[]) = 0 OR projection_name = ANY($1))";
+
+fn refused(message: impl Into<String>) -> anyhow::Error {
+    ExitError::new(Exit::Rejected, message).into()
+}
+
+/// Refuses a time offset if an event or state that is not later was copied out of order: no row tells whether it was handled.
+///
+/// # Errors
+/// If one of `sources` has such a disorder.
+pub fn check_order(sources: &[SourceInfo], kind: SourceKind, time: i64) -> anyhow::Result<()> {
+    if sources.iter().any(|info| info.source.kind == kind && info.disorder_from.is_some_and(|from| from <= time)) {
+        return Err(refused(
+            "the source gained rows before some that were already copied, so this offset could skip them; stop the application, \
+             and migrate into an empty cluster",
+        ));
+    }
+    Ok(())
+}
+
+/// A string constant of SQL, on one line.
+fn literal(text: &str) -> String {
+    let is_plain = |character: char| (character == ' ' || character.is_ascii_graphic()) && character != '\\';
+    let mut quoted = String::from(if text.chars().all(is_plain) { "'" } else { "E'" });
+    for character in text.chars() {
+        match character {
+            '\'' => quoted.push_str("''"),
+            _ if is_plain(character) => quoted.push(character),
+            _ => write!(quoted, "\\U{:08X}", u32::from(character)).expect("a string grows"),
+        }
+    }
+    quoted + "'"
 }
 
 /// An offset as applications store it.

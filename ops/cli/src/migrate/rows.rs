@@ -37,7 +37,7 @@ pub fn writes<'a>(
 ) -> impl Stream<Item = anyhow::Result<InputWrite>> + Unpin + use<'a> {
     let (first, last, now) = (keys.start(), keys.end(), SystemClock.now());
     let query = format!(
-        "SELECT {COMMON}, writer, adapter, tags, deleted FROM ({query}) e WHERE key BETWEEN {first} AND {last} ORDER BY {order}"
+        "SELECT {COMMON}, writer, adapter, tags, deleted, key FROM ({query}) e WHERE key BETWEEN {first} AND {last} ORDER BY {order}"
     );
     sqlx::query(AssertSqlSafe(query)).fetch(connection).map(move |row| convert(&row?, "event", |row| write(row, now)))
 }
@@ -110,6 +110,7 @@ fn write(row: &PgRow, now: Timestamp) -> anyhow::Result<InputWrite> {
     };
     let origin = Origin { timestamp: Some(time), writer: Some(writer) };
     let mut write = InputWrite::new(PersistenceId::new(row.try_get::<&str, _>(0)?)?, vec![event], vec![origin])?;
+    write.source_offset = Some(row.try_get("key")?);
     if row.try_get::<Option<bool>, _>(12)? == Some(true) {
         write.deleted_to = write.last();
     }

@@ -33,8 +33,6 @@ pub struct Point {
 pub struct Source {
     /// Its plugin's tables.
     pub schema: Schema,
-    /// All its tables.
-    pub tables: Vec<Table>,
     /// The id with which its journals are written. It tells this source from all others.
     pub writer: WriterId,
     /// Up to where its order is final.
@@ -65,7 +63,7 @@ impl Source {
         let point = find_point(&mut connection, &schema, deadline).await?;
         raw_sql(AssertSqlSafe(format!("{BEGIN}; {SETTINGS}"))).execute(&mut connection).await?;
         let snapshot = sqlx::query_scalar("SELECT quote_literal(pg_export_snapshot())").fetch_one(&mut connection).await?;
-        Ok(Self { schema, tables, writer, point, database, deadline, snapshot, _exporter: connection })
+        Ok(Self { schema, writer, point, database, deadline, snapshot, _exporter: connection })
     }
 
     /// Opens a connection that sees the same moment as all others. Each can stream one query at a time.

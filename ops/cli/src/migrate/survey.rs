@@ -48,6 +48,8 @@ pub(super) struct Survey {
     /// No missing event has a lower key.
     pub first_key: Option<i64>,
     pub is_unordered: bool,
+    /// Whether an earlier run has copied events.
+    pub is_begun: bool,
     /// An upper bound, because numbers may have gaps.
     pub missing_events: u64,
     pub journals: u64,
@@ -180,6 +182,7 @@ impl Survey {
             account,
             first_key: None,
             is_unordered: false,
+            is_begun: false,
             missing_events: 0,
             journals: 0,
             journals_lacking_marks: 0,
@@ -192,6 +195,7 @@ impl Survey {
         let (summary, head, account) = (&pair.source, pair.head(), &mut self.account);
         let lacks_marks = head.deleted_to < summary.deleted_to || head.removed_to < summary.removed_to;
         self.journals_lacking_marks += u64::from(lacks_marks && summary.later_rows == 0);
+        self.is_begun |= pair.head().highest.0 > 0;
         self.is_unordered |= summary.is_unordered;
         self.journals += 1;
         self.states += u64::from(summary.is_state);

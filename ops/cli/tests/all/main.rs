@@ -23,6 +23,7 @@ mod membership;
 mod migrate;
 mod migrate_connection;
 mod migrate_generator;
+mod migrate_offsets;
 mod migrate_property;
 mod migrate_source;
 mod moved_actors;

@@ -143,7 +143,7 @@ fn both_layouts_of_akka_net_are_copied_whole() {
         assert!(
             snapshot["metadata"]["manifest"] == "cairn.ticks" && snapshot["timestamp"].as_i64().unwrap() / 100_000 == 17_991_578
         );
-        for (number, rest) in [("0", 6), ("2", 5), ("4", 3), ("8", 2), ("99", 0)] {
+        for (number, rest) in [("0", 6), ("2", 5), ("4", 3), ("8", 2)] {
             let offset = sides.offsets(&["-o", "json", "--offset", number]).json();
             assert_eq!(
                 sides.query(&["--after", offset["offset"].as_str().unwrap()]).split_whitespace().count(),
@@ -151,6 +151,7 @@ fn both_layouts_of_akka_net_are_copied_whole() {
                 "{number}"
             );
         }
+        assert_fails(&sides.offsets(&["--offset", "99"]), 4, "only up to");
         assert_eq!(sides.next_number("cart-3"), 3);
     }
 }
@@ -308,7 +309,7 @@ fn r2dbc_is_copied_with_markers_json_and_a_clock_that_went_back() {
              INSERT INTO durable_state (persistence_id, revision, db_timestamp, state_ser_id, state_payload)
                 VALUES ('live', 2, '2020-01-01Z', 7, '{}'), ('dead', 3, '2020-01-02Z', 0, '{}');
              INSERT INTO projection_timestamp_offset_store (projection_name, projection_key, persistence_id, seq_nr, timestamp_offset)
-                VALUES ('p', 'whole', 'c', 2, '2020-01-05Z'), ('p', 'part', 'c', 1, '2020-01-05Z'), ('p', 'start', 'b', 3, '2020-01-02 00:00:00.000001Z');",
+                VALUES ('whole', 'whole', 'c', 2, '2020-01-05Z'), ('part', 'part', 'c', 1, '2020-01-05Z'), ('start', 'start', 'b', 3, '2020-01-02 00:00:00.000001Z');",
         );
         assert_has(
             &sides.migrate(&[]).json(),
@@ -320,7 +321,7 @@ fn r2dbc_is_copied_with_markers_json_and_a_clock_that_went_back() {
         assert_eq!(sides.cluster.run(&["snapshot", "load", "b"]).ok(), "[1]");
         sides.sql(&sides.offsets(&["--of", "events"]).ok());
         assert_eq!(sides.sql("SELECT count(*) FROM projection_timestamp_offset_store"), "0");
-        for (key, rest) in [("whole", "b/4"), ("part", "c/1 c/2 b/4"), ("start", "a/1 a/2 c/1 c/2 b/4")] {
+        for (key, rest) in [("whole", "b/4"), ("part", "c/2 b/4"), ("start", "a/1 a/2 c/1 c/2 b/4")] {
             let offset = sides.sql(&format!("SELECT current_offset FROM projection_offset_store WHERE projection_key = '{key}'"));
             assert_eq!(sides.query(&["--after", &offset]), format!("{rest} live/2 dead/3"));
         }
