@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use cairn_api::v1::cluster_client::ClusterClient;
 use cairn_api::v1::{
-    AddRequest, ChangeResponse, PurgeRequest, PurgeResponse, RemoveRequest, ReplaceRequest, SetAddressRequest, StatusResponse,
-    TransferLeaderRequest,
+    AddRequest, ChangeResponse, FinishUpgradeRequest, PurgeRequest, PurgeResponse, RemoveRequest, ReplaceRequest,
+    SetAddressRequest, StatusResponse, TransferLeaderRequest,
 };
 use cairn_machine::{NodeId, ShardId};
 use futures::TryFutureExt;
@@ -18,7 +18,7 @@ use crate::error::Error;
 use crate::routing::retry::Retry;
 use crate::routing::router::{Effect, Target, final_error};
 use crate::timer::deadline_in;
-use crate::transport::attempt::Failed;
+use crate::transport::attempt::{Failed, classify_new_call};
 use crate::transport::connector::RpcChannel;
 use crate::transport::node_channels::Node;
 
@@ -190,6 +190,24 @@ impl Cluster {
         let quick = Self { change_deadline: self.change_deadline.min(self.client.call_deadline()), ..self.clone() };
         let on_repeat = if to.is_some() { OnRepeat::Resumes } else { OnRepeat::Undoes };
         quick.change(on_repeat, |mut cluster| async move { cluster.transfer_leader(request).await }).await
+    }
+
+    /// Lets the cluster use everything that the nodes' release adds. Afterwards no node can be rolled back.
+    ///
+    /// The client's deadline applies. Calling this again resumes an interrupted call, and otherwise changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::Unsafe`] if a member runs an older release.
+    /// - [`Error::Unavailable`] if a member is down.
+    pub async fn finish_upgrade(&self) -> Result<Vec<String>, Error> {
+        let attempt = |node: Arc<Node>| async move {
+            match node.cluster().finish_upgrade(node.unary_request(FinishUpgradeRequest {})).await {
+                Ok(finished) => Ok(finished.into_inner().steps),
+                Err(status) => Err(classify_new_call(&node, status, "`finish-upgrade`").await),
+            }
+        };
+        self.client.router().call(&self.target, Effect::Command, self.client.deadline(), attempt).await
     }
 
     /// Performs a change of the `Cluster` service.

@@ -120,7 +120,7 @@ pub enum Error {
         /// A human-readable description.
         message: String,
     },
-    /// A cluster change was rejected because it is currently unsafe, or a member is too old for the command.
+    /// A change was rejected because it is currently unsafe, or because it needs a finished upgrade.
     #[error("rejected as unsafe: {message}")]
     Unsafe {
         /// Why the change is unsafe.

@@ -174,7 +174,8 @@ impl Journal {
     /// Deletes all events up to and including `to`. The journal keeps its highest sequence number.
     ///
     /// The call first reads the highest sequence number, as [`Journal::highest`] does. Events written after that read are never
-    /// deleted, even if `to` is [`SequenceNumber::MAX`].
+    /// deleted, even if `to` is [`SequenceNumber::MAX`]. Nor are events that an operator undeletes after it: the call then fails
+    /// with [`Error::Unsafe`].
     ///
     /// # Errors
     ///
@@ -183,16 +184,18 @@ impl Journal {
     pub async fn delete_to(&self, to: SequenceNumber, deletion: Deletion) -> Result<DeleteReply, Error> {
         let deadline = self.deadline();
         // Resolve the bound to an existing number, so that a retry means the same even if another write arrives in between.
-        let is_acknowledged = to < SequenceNumber::MAX && to <= self.read_at_leader(deadline).await?.highest;
-        let to = match is_acknowledged {
-            true => to,
+        let acknowledged = if to < SequenceNumber::MAX { Some(self.read_at_leader(deadline).await?) } else { None };
+        let read = match acknowledged.filter(|read| to <= read.highest) {
+            Some(read) => read,
             // Writes that the leader has already accepted precede the deletion, and are included in it.
-            false => to.min(self.read_with_pending(deadline).await?.highest),
+            None => self.read_with_pending(deadline).await?,
         };
+        let to = to.min(read.highest);
         let delete = DeleteTo {
             persistence_id: self.persistence_id.clone(),
             to,
             permanent: deletion == Deletion::Permanent,
+            revisions_read: read.revisions,
             writer: self.writer.clone(),
             epoch: self.epoch,
         };

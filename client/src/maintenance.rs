@@ -3,12 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::v1::delete_request::{Events, What};
 use cairn_api::v1::maintenance_client::MaintenanceClient;
 use cairn_api::v1::{self, ScanProgress};
+use cairn_machine::{Criteria, PersistenceId, SequenceNumber};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::journal::Deletion;
 use crate::routing::router::{Effect, Target};
 use crate::stream::idle_timeout::next_with_idle_timeout;
 use crate::transport::attempt::{Failed, classify_new_call};
@@ -109,16 +112,57 @@ impl Maintenance {
         Ok(if done.to == 0 && done.removed_to == planned.removed_to { planned } else { done })
     }
 
-    /// Adds a deletion that an operator is about to make to the audit trail. Returns whether the entry is known to be stored.
+    /// Deletes the events up to `to` that the journal has now, and records that in the audit trail.
     ///
     /// # Errors
     ///
-    /// [`Error::Denied`] if the caller may not delete from the journal.
-    pub async fn record_deletion(&self, request: v1::RecordDeletionRequest) -> Result<bool, Error> {
-        // No journal changes, so a failure must not be reported as an unknown outcome.
-        let recorded =
-            self.unary(Effect::Read, request, |mut service, request| async move { service.record_deletion(request).await });
-        Ok(recorded.await?.stored)
+    /// - [`Error::Unsafe`] if the journal was repaired or undeleted during the call.
+    /// - [`Error::Unknown`] names the last number that it may have deleted.
+    pub async fn delete_events(
+        &self,
+        id: &PersistenceId,
+        to: SequenceNumber,
+        deletion: Deletion,
+        dry_run: bool,
+    ) -> Result<v1::DeleteResponse, Error> {
+        let events = Events { to: to.min(SequenceNumber::MAX).to_wire(), permanent: deletion == Deletion::Permanent };
+        self.delete(id, What::Events(events), dry_run).await
+    }
+
+    /// Deletes the matching snapshots that the journal has now, and records that in the audit trail.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`Self::delete_events`].
+    pub async fn delete_snapshots(
+        &self,
+        id: &PersistenceId,
+        criteria: Criteria,
+        dry_run: bool,
+    ) -> Result<v1::DeleteResponse, Error> {
+        self.delete(id, What::Snapshots(criteria.into()), dry_run).await
+    }
+
+    async fn delete(&self, id: &PersistenceId, mut what: What, dry_run: bool) -> Result<v1::DeleteResponse, Error> {
+        let send = |mut service: Service, request| async move { service.delete(request).await };
+        let request = v1::DeleteRequest { persistence_id: id.to_string(), what: Some(what), ..Default::default() };
+        let planned = self.unary(Effect::Read, v1::DeleteRequest { dry_run: true, ..request.clone() }, send).await?;
+        let is_empty = |response: &v1::DeleteResponse| response.to == 0 && response.snapshots == 0;
+        if dry_run || is_empty(&planned) {
+            return Ok(planned);
+        }
+        if let What::Events(events) = &mut what {
+            events.to = planned.to;
+        }
+        let request = v1::DeleteRequest { what: Some(what), revisions: planned.revisions, saves: Some(planned.saves), ..request };
+        match self.unary(Effect::Command, request, send).await {
+            // The response to a retry shows no change.
+            Ok(done) => Ok(if is_empty(&done) { planned } else { done }),
+            Err(Error::Unknown { message }) => {
+                Err(Error::Unknown { message: format!("deletion up to {}: {message}", planned.to) })
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns a page of the audit trail, newest first.

@@ -8,6 +8,7 @@ mod backlog;
 mod buffer;
 mod coordinator;
 mod dispatcher;
+pub(crate) mod error_texts;
 pub(crate) mod groups;
 mod member;
 mod reader;

@@ -1,12 +1,17 @@
-//! What operators do to stored events: [`repair`] of one journal, the offsets of their [`sources`], and the scans [`stats`] and [`prune`].
+//! What operators do to stored events: [`repair`] and [`delete`] in one journal, and the scans [`stats`] and [`prune`]. Also a
+//! [`purge`] of the files, the offsets of migrated [`sources`], and the end of an [`upgrade`].
 //!
 //! The scans use the reads of a recovery, a page at a time. So they hold no lock or view that could delay a write, and their memory does
 //! not depend on the number of journals.
 
+pub(crate) mod delete;
 pub(crate) mod prune;
+pub(crate) mod purge;
+pub(crate) mod remains;
 pub(crate) mod repair;
 pub(crate) mod sources;
 pub(crate) mod stats;
+pub(crate) mod upgrade;
 mod usage;
 
 use std::sync::atomic::{AtomicU64, Ordering};

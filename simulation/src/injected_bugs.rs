@@ -31,7 +31,7 @@ use cairn_node::{Components, LimitSettings, Settings};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use backup::{agent_source, restore_state_machine};
-pub(crate) use client::{freshness, reported_outcome, shows};
+pub(crate) use client::{RewindEditor, freshness, reported_outcome, shows};
 pub(crate) use files::restore_files;
 pub(crate) use groups::consumed;
 pub(crate) use wire::connect as connect_over_bad_wire;
@@ -252,6 +252,10 @@ bugs! {
         "Slices move between a group's members within one assignment epoch.",
     StaleRepairCache "stale-repair-cache" ["repairs"]
         "A node caches the first repair that it reads of an event, and misses the later ones.",
+    UndeleteUnguarded "undelete-unguarded" ["repairs"]
+        "An undelete does not mark the head, so a late duplicate of a deletion undoes it.",
+    RewindIgnored "rewind-ignored" ["repairs"]
+        "A follower drops the start of an atomic write whose next event was skipped while it reconnected.",
 }
 
 impl Bug {
@@ -377,11 +381,13 @@ mod tests {
     }
 
     #[test]
-    fn run_with_repairs_passes_and_a_stale_cache_is_caught() {
+    fn run_with_repairs_passes_and_its_bugs_are_caught() {
         let violation = |seed, bug| crate::simulator::report_of(Plan { bug, repairs: true, ..Plan::generate(seed) }).violation;
         assert_eq!(violation(1, None), None);
-        let is_caught = |seed| violation(seed, Some(Bug::StaleRepairCache)).is_some_and(|found| found.property == "repairs");
-        assert!((1..=5).any(is_caught));
+        for bug in Bug::ALL.iter().copied().filter(|bug| bug.needs_repairs()) {
+            let is_caught = |seed| violation(seed, Some(bug)).is_some_and(|found| found.property == "repairs");
+            assert!((1..=5).any(is_caught), "{}", bug.name());
+        }
     }
 
     #[test]

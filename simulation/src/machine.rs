@@ -60,6 +60,8 @@ struct Inner {
     checker: InvariantChecker,
     /// See [`Plan::outdated`].
     outdated_until: Option<Duration>,
+    /// The state machine version that every initial member has.
+    initial_version: u16,
     /// The injected bug, if any.
     injector: Option<BugInjector>,
     state: Mutex<State>,
@@ -110,6 +112,7 @@ impl Machine {
             blocking,
             checker,
             outdated_until: plan.outdated.filter(|(machine, _)| *machine == id).map(|(_, until)| until),
+            initial_version: if plan.outdated.is_some() { 1 } else { cairn_machine::STATE_MACHINE_VERSION },
             injector: plan.bug.map(BugInjector::new),
             state: Mutex::new(State { rng: rng.stream("lives"), incarnations: 0, node: None, stop: None, ended: None }),
         };
@@ -264,6 +267,7 @@ impl Machine {
             process: Arc::new(NoProcess),
             time_control: Some(self.inner.time_control.clone()),
             state_machine: if is_outdated { Arc::new(Version1) } else { Arc::new(CairnStateMachine) },
+            initial_version: self.inner.initial_version,
             applied: Some(self.inner.checker.observer(self.inner.id)),
             wrap_relay: Arc::new(|relay| relay),
             wrap_backup: Arc::new(|group| Arc::new(group)),

@@ -1,10 +1,13 @@
 //! The repair workload, which replaces the built-in one: that assumes that events never change.
 //!
 //! Each client owns one journal. It appends, replaces, skips, deletes and undeletes, and has single nodes purged. It repeats each
-//! change until it is acknowledged, so it always knows the journal.
+//! change until it is acknowledged, so it always knows the journal. Some deletions have a duplicate that arrives after an undelete.
+//! One client also [skips an event while a subscriber reconnects](held_write).
 //!
 //! The property `repairs`: every linearizable read, on any node and in any direction, returns exactly the journal that its owner
 //! knows, and a retried append gets its original reply. The replicas' states are compared as in every run.
+
+mod held_write;
 
 use std::time::Duration;
 
@@ -16,7 +19,10 @@ use futures::{FutureExt, TryStreamExt};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
+use crate::faults::delayed_request::Gate;
+use crate::injected_bugs::Bug;
 use crate::machine::client_address;
+use crate::network;
 use crate::plan::Plan;
 use crate::rng::SimRng;
 use crate::simulator::{ClientResult, UserClosure, UserTest};
@@ -27,11 +33,14 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 const READ_MAX: Duration = Duration::from_secs(3);
 /// Repairs go to this many events at either end, so that most events have several.
 const HOT_EVENTS: usize = 4;
+/// Each stores half a MiB.
+const HELD_WRITES_MAX: u32 = 3;
+const LATE_DEADLINE: Duration = Duration::from_millis(300);
 const TAG: &str = "repaired";
 
 pub(crate) fn clients(plan: &Plan) -> UserTest {
-    let (nodes, until) = (plan.nodes, plan.faults_end);
-    let client = |number| -> UserClosure { Box::new(move |cluster| run(cluster, number, nodes, until).boxed_local()) };
+    let (nodes, until, bug) = (plan.nodes, plan.faults_end, plan.bug);
+    let client = |number| -> UserClosure { Box::new(move |cluster| run(cluster, number, nodes, until, bug).boxed_local()) };
     UserTest { closures: (1..=plan.load.clients).map(client).collect(), time_max: until + FINISH_MAX, ..UserTest::default() }
 }
 
@@ -45,23 +54,28 @@ struct Owner {
     deleted_to: usize,
     /// Each append with its reply.
     writes: Vec<(Write, Vec<WriteOutcome>)>,
-    /// Names the present writer.
-    generation: u32,
+    /// A second client, whose requests can be held at its gate.
+    gated: (Cairn, Gate),
 }
 
-async fn run(cluster: Cluster, number: u16, nodes: u64, until: Duration) -> ClientResult {
+async fn run(cluster: Cluster, number: u16, nodes: u64, until: Duration, bug: Option<Bug>) -> ClientResult {
     let (cairn, rng) = (cluster.client(), cluster.rng("repairs"));
     let journal = cairn.journal(format!("repaired|{number}|"))?;
-    let mut owner = Owner { cairn, journal, rng, nodes, events: Vec::new(), deleted_to: 0, writes: Vec::new(), generation: 0 };
+    let gate = Gate::default();
+    let gated = (cluster.client_builder().connector(gate.clone().before(network::connect)).build()?, gate);
+    let mut owner = Owner { cairn, journal, rng, nodes, events: Vec::new(), deleted_to: 0, writes: Vec::new(), gated };
+    let mut held_writes = 1..=if number == 1 { HELD_WRITES_MAX } else { 0 };
     owner.append().await?;
     while cluster.elapsed() < until {
-        match owner.rng.number(0, 19) {
+        match owner.rng.number(0, 21) {
             0..2 => owner.append().await?,
             2..8 => owner.repair().await?,
             8 => owner.delete().await?,
             9 => owner.undelete().await?,
             10 | 11 => owner.retry().await?,
             12 => owner.purge().await,
+            13 => owner.undelete_before_a_late_deletion().await?,
+            14 if let Some(round) = held_writes.next() => held_write::run(&cluster, &owner.cairn, round, bug).await?,
             _ => _ = owner.read().await?,
         }
         sleep(owner.rng.time(Duration::ZERO, PAUSE_MAX)).await;
@@ -85,10 +99,6 @@ async fn settled<T>(call: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error
 }
 
 impl Owner {
-    fn writer(&self) -> WriterId {
-        WriterId::new(format!("writer {}", self.generation)).expect("it is short")
-    }
-
     fn payload(&mut self) -> Bytes {
         format!("{:x}", self.rng.any()).repeat(*self.rng.pick(&[1, 1, 100])).into()
     }
@@ -99,7 +109,7 @@ impl Owner {
             |(number, payload): (u64, &Bytes)| NewEvent::from(payload.clone()).tagged(TAG).numbered(SequenceNumber(number));
         let write = Write {
             persistence_id: self.journal.persistence_id().clone(),
-            writer: self.writer(),
+            writer: WriterId::new("owner").expect("it is short"),
             epoch: None,
             after: Some(SequenceNumber(highest)),
             atomic_writes: vec![(highest + 1..).zip(&payloads).map(event).collect()],
@@ -136,17 +146,37 @@ impl Owner {
         Ok(())
     }
 
+    /// Deletes as an actor does, or as an operator.
     async fn delete(&mut self) -> ClientResult {
         self.deleted_to = self.rng.count(self.deleted_to, self.events.len());
-        let (writer, to) = (self.journal.on_behalf_of(&self.writer(), None), SequenceNumber(self.deleted_to as u64));
-        settled(async || writer.delete_to(to, Deletion::Logical).await).await?;
+        let (id, to) = (self.journal.persistence_id(), SequenceNumber(self.deleted_to as u64));
+        if self.rng.chance(0.5) {
+            settled(async || self.journal.delete_to(to, Deletion::Logical).await).await?;
+        } else {
+            settled(async || self.cairn.maintenance().delete_events(id, to, Deletion::Logical, false).await).await?;
+        }
         Ok(())
     }
 
+    /// A deletion reads the journal, is held at the gate, and times out. It arrives after its retry and an undelete.
+    async fn undelete_before_a_late_deletion(&mut self) -> ClientResult {
+        let (gated, gate) = self.gated.clone();
+        let late = gated.journal_of(self.journal.persistence_id().clone()).with_deadline(LATE_DEADLINE);
+        // Find the leader first, so that the next request is the deletion's own read.
+        if late.highest().await.is_err() {
+            return Ok(());
+        }
+        self.deleted_to = self.events.len();
+        let to = SequenceNumber(self.deleted_to as u64);
+        gate.close_after_next_request();
+        let _unknown = late.delete_to(to, Deletion::Logical).await;
+        settled(async || self.journal.delete_to(to, Deletion::Logical).await).await?;
+        self.undelete().await?;
+        gate.open().await;
+        Ok(self.read().await.map(drop)?)
+    }
+
     async fn undelete(&mut self) -> ClientResult {
-        // A takeover fences the late duplicates of earlier deletions.
-        self.generation += 1;
-        self.append().await?;
         self.deleted_to = self.rng.count(0, self.deleted_to / 2);
         let (persistence_id, from) = (self.journal.persistence_id().to_string(), self.deleted_to as i64 + 1);
         let request = v1::UndeleteRequest { persistence_id, from, ..v1::UndeleteRequest::default() };
@@ -157,8 +187,11 @@ impl Owner {
     /// Starts a purge of one node, if it can be reached.
     async fn purge(&mut self) {
         let (cluster, purge_id, node_id) = (self.cairn.cluster(), self.rng.any().max(1), self.rng.number(1, self.nodes));
-        let start =
-            async { cluster.purge(v1::PurgeRequest { purge_id, node_id, cluster_id: cluster.status().await?.cluster_id }).await };
+        let start = async {
+            cluster
+                .purge(v1::PurgeRequest { purge_id, node_id, cluster_id: cluster.status().await?.cluster_id, dry_run: false })
+                .await
+        };
         let _ = timeout(READ_MAX, start).await;
     }
 

@@ -299,6 +299,11 @@ impl From<Refusal> for Failure {
                 let retry = if what == v1::TooMany::Uploads { Retry::Yes } else { Retry::No };
                 Self { too_many: what.into(), retry: retry.into(), retry_after_millis, ..Self::new(Reason::TooMany, message) }
             }
+            Refusal::Undeleted => Self::new(
+                Reason::Unsafe,
+                "the journal has had an undelete, and this deletion may be older; if you mean it, delete again with a client of \
+                 release 0.4.0 or later, or with `cairn journal delete-to`",
+            ),
             Refusal::Invalid(invalid) => invalid.into(),
             // `Refusal` is non-exhaustive. A variant without a wire reason still means that this attempt was not applied.
             other => Self::new(Reason::Forgotten, format!("rejected: {other:?}")),

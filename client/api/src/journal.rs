@@ -85,6 +85,8 @@ pub struct HighestReply {
     pub writer: WriterId,
     /// The number of snapshots ever saved.
     pub saves: SaveNumber,
+    /// The number of repairs and undeletes, if the journal has had an undelete. A deletion carries it to show that it is later.
+    pub revisions: Option<u32>,
 }
 
 impl From<&Head> for HighestReply {
@@ -96,6 +98,7 @@ impl From<&Head> for HighestReply {
             epoch: head.epoch,
             writer: head.writer.clone(),
             saves: head.saves,
+            revisions: head.revisions_to_delete(),
         }
     }
 }
@@ -109,6 +112,7 @@ impl From<HighestReply> for v1::HighestResponse {
             epoch: signed(reply.epoch.0),
             writer_id: reply.writer.as_str().to_owned(),
             saves: signed(reply.saves.0),
+            revisions: reply.revisions,
         }
     }
 }
@@ -124,6 +128,7 @@ impl TryFrom<v1::HighestResponse> for HighestReply {
             epoch: epoch("epoch", wire.epoch)?,
             writer: writer_id(wire.writer_id)?,
             saves: save_number("saves", wire.saves)?,
+            revisions: wire.revisions,
         })
     }
 }
@@ -422,6 +427,7 @@ impl From<Listing> for v1::JournalInfo {
             shard: listing.shard.0.into(),
             timestamp_micros: listing.timestamp.0,
             saves: signed(listing.known.saves.0),
+            revisions: listing.known.revisions,
         }
     }
 }
@@ -439,6 +445,7 @@ impl TryFrom<v1::JournalInfo> for Listing {
                 epoch: epoch("epoch", wire.epoch)?,
                 writer: writer_id(wire.writer_id)?,
                 saves: save_number("saves", wire.saves)?,
+                revisions: wire.revisions,
             },
             snapshots: wire.snapshots,
             shard: ShardId(u16::try_from(wire.shard).map_err(|_| Invalid::Field { field: "shard", reason: "above 65535" })?),

@@ -176,6 +176,7 @@ impl TryFrom<v1::DeleteToRequest> for DeleteTo {
             persistence_id: persistence_id(wire.persistence_id)?,
             to: sequence_number("to", wire.to)?,
             permanent: wire.permanent,
+            revisions_read: wire.revisions,
             writer: writer_id(wire.writer_id)?,
             epoch: wire.epoch.map(|number| epoch("epoch", number)).transpose()?,
         })
@@ -188,6 +189,7 @@ impl From<DeleteTo> for v1::DeleteToRequest {
             persistence_id: delete.persistence_id.as_str().to_owned(),
             to: delete.to.to_wire(),
             permanent: delete.permanent,
+            revisions: delete.revisions_read,
             writer_id: delete.writer.as_str().to_owned(),
             epoch: delete.epoch.map(|epoch| signed(epoch.0)),
         }

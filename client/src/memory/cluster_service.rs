@@ -5,8 +5,8 @@ use std::sync::Arc;
 use cairn_api::readiness::NotReady;
 use cairn_api::v1::cluster_server::Cluster;
 use cairn_api::v1::{
-    AddRequest, ChangeResponse, Failure, Node, Reason, RemoveRequest, ReplaceRequest, Shard, StatusRequest, StatusResponse,
-    TransferLeaderRequest,
+    AddRequest, ChangeResponse, Failure, FinishUpgradeRequest, Node, Reason, RemoveRequest, ReplaceRequest, Shard, StatusRequest,
+    StatusResponse, TransferLeaderRequest,
 };
 use cairn_machine::{ShardId, View};
 use tonic::{Request, Response, Status};
@@ -71,6 +71,10 @@ impl Cluster for ClusterService {
 
     async fn transfer_leader(&self, _: Request<TransferLeaderRequest>) -> Result<Response<ChangeResponse>, Status> {
         Err(unsafe_in_memory())
+    }
+
+    async fn finish_upgrade(&self, _: Request<FinishUpgradeRequest>) -> Result<Response<ChangeResponse>, Status> {
+        Ok(Response::new(ChangeResponse::default()))
     }
 }
 

@@ -335,6 +335,10 @@ impl Cluster for WaitsForALearner {
         unreachable!("not called by the test")
     }
 
+    async fn finish_upgrade(&self, _: Request<v1::FinishUpgradeRequest>) -> Changed {
+        unreachable!("not called by the test")
+    }
+
     async fn transfer_leader(&self, _: Request<v1::TransferLeaderRequest>) -> Changed {
         unreachable!("not called by the test")
     }

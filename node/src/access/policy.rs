@@ -47,7 +47,7 @@ impl Access {
             Command::Write(_) | Command::Claim(_) => Self::Write,
             Command::SnapshotChunk(_) | Command::AbortUpload(_) | Command::SaveSnapshot(_) => Self::Write,
             Command::DeleteTo(_) | Command::DeleteSnapshot(_) | Command::DeleteSnapshots(_) => Self::Delete,
-            Command::PutRecord(_) | Command::Revise(_) | Command::Audit(_) => {
+            Command::PutRecord(_) | Command::Revise(_) | Command::Audit(_) | Command::FinishUpgrade(_) => {
                 unreachable!("no request of a client is converted to it")
             }
         }

@@ -69,10 +69,10 @@ pub(super) fn rule_of(path: &str) -> Option<Rule> {
         ("cairn.v1.Maintenance", "Stats") => Stream(Need::Prefix(Read)),
         ("cairn.v1.Maintenance", "Prune") => Stream(Need::Prefix(Delete)),
         ("cairn.v1.Maintenance", "Inspect" | "Repair" | "Undelete" | "ListAudit") => Unary(Need::Role(Role::Admin)),
-        ("cairn.v1.Maintenance", "RecordDeletion") => Unary(Need::Prefix(Delete)),
+        ("cairn.v1.Maintenance", "Delete") => Unary(Need::Prefix(Delete)),
         // Clients route by it.
         ("cairn.v1.Cluster", "Status") => Unary(Need::Principal),
-        ("cairn.v1.Cluster", "Add" | "Remove" | "Replace" | "TransferLeader") => Unary(Need::Role(Role::Admin)),
+        ("cairn.v1.Cluster", "Add" | "Remove" | "Replace" | "TransferLeader" | "FinishUpgrade") => Unary(Need::Role(Role::Admin)),
         ("cairn.v1.Addresses", "SetAddress") => Unary(Need::Role(Role::Admin)),
         ("cairn.v1.Erasure", "Purge") => Unary(Need::Role(Role::Admin)),
         ("cairn.v1.Backup", "Base") => Stream(Need::Role(Role::Backup)),

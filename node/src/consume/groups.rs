@@ -10,7 +10,7 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::record;
+use super::{error_texts, record};
 use crate::access::{Caller, Grants, HIDDEN_ID, Visible};
 use crate::core::Core;
 use crate::core::coordinators::{Answers, Batches, Request};
@@ -91,7 +91,7 @@ async fn update(
 }
 
 /// False if the record has changed since it was read.
-fn replaced(outcome: Result<(), Failure>) -> Result<bool, Failure> {
+pub(super) fn replaced(outcome: Result<(), Failure>) -> Result<bool, Failure> {
     outcome.map(|()| true).or_else(|failure| if failure.reason() == Reason::Conflict { Ok(false) } else { Err(failure) })
 }
 
@@ -165,7 +165,12 @@ pub(crate) async fn manage(
 
 pub(crate) async fn manage_here(core: &Core, request: GroupRequest, deadline: Instant) -> Result<GroupResponse, Failure> {
     let GroupRequest { group, action } = request;
-    ask(core, &group, deadline, |reply| Request::Manage { action, reply }).await
+    let mut response = ask(core, &group, deadline, |reply| Request::Manage { action, reply }).await?;
+    if let Some(group) = &mut response.group {
+        // The action is done, which any other failure would deny.
+        error_texts::hide_deleted(core, group).await.map_err(|failure| Failure::unknown(failure.message))?;
+    }
+    Ok(response)
 }
 
 /// Authorizes a member, and connects it to its group's coordinator.

@@ -1,7 +1,7 @@
 //! The audit trail: who changed what, when and why. Each shard stores the entries of its journals, and one those of the cluster.
 //!
-//! A repair or undelete is one command with its entry. All other entries are commands of their own. Their actions must also work
-//! without one, as when a node of 0.2.0 is a member, so every entry is logged too.
+//! A change to one journal is one command with its entry. All other entries are commands of their own. Their actions must also work
+//! without one, as when a shard has no quorum, so every entry is logged too.
 
 use std::time::Duration;
 

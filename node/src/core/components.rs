@@ -70,6 +70,9 @@ pub struct Components {
     /// The state machine. Nodes with different state machines diverge.
     #[doc(hidden)]
     pub state_machine: Arc<dyn StateMachine>,
+    /// The state machine version at which a cluster that this node bootstraps starts, if its state machine has that version.
+    #[doc(hidden)]
+    pub initial_version: u16,
     /// Notified of every applied entry.
     #[doc(hidden)]
     pub applied: Option<Arc<dyn AppliedObserver>>,
@@ -135,6 +138,7 @@ impl Components {
             process: Arc::new(OwnProcess),
             time_control: None,
             state_machine: Arc::new(CairnStateMachine),
+            initial_version: cairn_machine::STATE_MACHINE_VERSION,
             applied: None,
             wrap_relay: Arc::new(|relay| relay),
             wrap_backup: Arc::new(|group| Arc::new(group)),

@@ -56,7 +56,7 @@ impl Gate<'_> {
     fn check_command(&self, command: &Command) -> Result<(), Failure> {
         // A committed command must be applied, so limits are enforced here and never later.
         command.check()?;
-        self.shard.admit_version(command)?;
+        self.shard.admit_version(command, true)?;
         if let Some(write) = command.as_write()
             && write.has_origins()
         {
@@ -74,6 +74,7 @@ impl Gate<'_> {
             | Command::DeleteSnapshot(_)
             | Command::DeleteSnapshots(_)
             | Command::PutRecord(_)
+            | Command::FinishUpgrade(_)
             | Command::Audit(_) => false,
         };
         if grows && let Some(failure) = &self.no_space {
@@ -172,7 +173,7 @@ impl Core {
     ) {
         // The leader could not decode an invalid or newer command, and would close the stream that all clients share.
         items.retain(|item| {
-            let checked = item.command.check().map_err(Failure::from).and_then(|()| shard.admit_version(&item.command));
+            let checked = item.command.check().map_err(Failure::from).and_then(|()| shard.admit_version(&item.command, false));
             checked.map_err(|failure| respond(item.ticket, Outcome::Failure(failure))).is_ok()
         });
         if items.is_empty() {

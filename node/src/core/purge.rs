@@ -1,12 +1,10 @@
 //! Purges: erasure of deleted data from this node's files, on an operator's request.
 //!
-//! A purge may take hours, so it runs in a [background task](worker) and the caller polls it by id. This module is the queue.
+//! A purge may take hours, so it runs in a [background task](crate::maintenance::purge) and the caller polls it by id. This module is the queue.
 //! It is kept in memory only: after a restart, the next poll starts the purge again.
 //!
 //! Invariant: a purge is reported as done only while no checkpoint has arrived since it began. The sender may not have been
 //! purged yet.
-
-mod worker;
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,8 +15,6 @@ use tokio::sync::Notify;
 
 use super::Shard;
 use crate::error::rpc_error::RETRY_LATER;
-
-pub(crate) use worker::Worker;
 
 /// The maximum number of purges that are queued or remembered.
 const PURGES_MAX: usize = 16;
@@ -32,11 +28,11 @@ pub(crate) struct Purges {
     requested: Mutex<VecDeque<u64>>,
 }
 
-struct Purge {
+pub(crate) struct Purge {
     id: u64,
-    progress: PurgeResponse,
+    pub progress: PurgeResponse,
     /// Each shard's [install count](cairn_storage::ShardStore::installs) when its purge began.
-    installs: Vec<u64>,
+    pub installs: Vec<u64>,
 }
 
 impl Purge {
@@ -80,7 +76,7 @@ impl Purges {
     }
 
     /// Waits for the next purge to run, and returns its id.
-    async fn next(&self) -> u64 {
+    pub(crate) async fn next(&self) -> u64 {
         loop {
             if let Some(purge) = self.lock().iter().find(|purge| purge.is_running()) {
                 return purge.id;
@@ -90,7 +86,7 @@ impl Purges {
     }
 
     /// Changes the purge that is running.
-    fn update(&self, change: impl FnOnce(&mut Purge)) {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Purge)) {
         if let Some(purge) = self.lock().iter_mut().find(|purge| purge.is_running()) {
             change(purge);
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use cairn_api::v1::{Failure, HighestResponse, Reason};
 use cairn_api::{Freshness, HighestReply, ReadHighest};
-use cairn_machine::{Command, Head, PersistenceId, Position, SequenceNumber, ShardId};
+use cairn_machine::{Command, Head, PersistenceId, Position, STATE_MACHINE_VERSION, SequenceNumber, ShardId};
 use cairn_raft::{Group, VersionError};
 use cairn_storage::ShardStore;
 use tokio::time::Instant;
@@ -57,13 +57,20 @@ impl Shard {
         self.group.store()
     }
 
-    /// Checks that every member can apply a command.
-    pub(crate) fn admit_version(&self, command: &Command) -> Result<(), Failure> {
-        let needed @ 2.. = command.version() else { return Ok(()) };
+    /// Whether this replica has applied the end of the upgrade to this release, after which it may use every command.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.store().state_machine_version() >= STATE_MACHINE_VERSION
+    }
+
+    /// Checks that every member can apply a command, which this node proposes or forwards.
+    pub(crate) fn admit_version(&self, command: &Command, is_proposed: bool) -> Result<(), Failure> {
+        if command.version() == 1 {
+            return Ok(());
+        }
         self.check_is_replica()?;
-        self.group.admit_version(needed).map_err(|error| match error {
-            VersionError::Outdated { .. } => Failure::new(Reason::Unsafe, error.to_string()),
-            VersionError::Unreported { .. } => Failure::new(Reason::Unavailable, error.to_string()),
+        self.group.admit_version(command, is_proposed).map_err(|error| match error {
+            VersionError::Unfinished | VersionError::Outdated { .. } => Failure::new(Reason::Unsafe, error.to_string()),
+            VersionError::CatchingUp | VersionError::Unreported { .. } => Failure::new(Reason::Unavailable, error.to_string()),
         })
     }
 

@@ -103,7 +103,9 @@ impl Prune {
         if cut.usage.events > 0 && !self.request.dry_run {
             let (persistence_id, writer) = (journal.persistence_id, WriterId::default());
             // Its bound is a number that was read, so it is safe to repeat.
-            let deletion = Command::DeleteTo(DeleteTo { persistence_id, to: cut.to, permanent: true, writer, epoch: None });
+            let (to, revisions_read) = (cut.to, journal.head.revisions_to_delete());
+            let deletion =
+                Command::DeleteTo(DeleteTo { persistence_id, to, permanent: true, revisions_read, writer, epoch: None });
             core.execute_with_retries::<v1::DeleteToResponse>(deletion, Instant::now() + core.settings.request_deadline())
                 .await?;
         }

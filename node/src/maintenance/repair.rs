@@ -125,7 +125,8 @@ impl Call<'_> {
             }
             check_revisions(&head, request.revisions)?;
             let detail = format!("events {from} to {to}");
-            if request.dry_run || self.revise(&head, Revision::Undelete { from, to }, "journal undelete", &detail).await? {
+            let undelete = Revision::Undelete { from, to, is_guarded: shard.is_upgraded() };
+            if request.dry_run || self.revise(&head, undelete, "journal undelete", &detail).await? {
                 return Ok(v1::UndeleteResponse { from: from.to_wire(), to: to.to_wire(), ..nothing });
             }
         }
@@ -159,7 +160,7 @@ impl Call<'_> {
     }
 
     /// False if the journal has changed since `head` was read.
-    async fn revise(&self, head: &Head, revision: Revision, action: &str, detail: &str) -> Result<bool, Failure> {
+    pub(super) async fn revise(&self, head: &Head, revision: Revision, action: &str, detail: &str) -> Result<bool, Failure> {
         let entry = self.author.entry(self.core, action, self.id.as_str(), detail);
         let (persistence_id, audit) = (self.id.clone(), audit::encode(&entry));
         let command = Command::Revise(Box::new(Revise { persistence_id, revisions_read: head.revisions, revision, audit }));
@@ -186,11 +187,11 @@ fn checked(change: Option<Change>) -> Result<Change, Failure> {
     change.filter(|change| !is_empty(change)).ok_or_else(|| Failure::new(Reason::Invalid, "set `skip`, or a field of `replace`"))
 }
 
-fn check_revisions(head: &Head, expected: Option<u32>) -> Result<(), Failure> {
+pub(super) fn check_revisions(head: &Head, expected: Option<u32>) -> Result<(), Failure> {
     if expected.is_some_and(|expected| expected != head.revisions) {
         return Err(Failure::new(
             Reason::Unsafe,
-            "the journal was just repaired by another call; see `cairn audit ls`, and try again",
+            "the journal was just repaired or undeleted by another call; see `cairn audit ls`, and try again",
         ));
     }
     Ok(())

@@ -28,7 +28,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::core::audit::{self, Author};
+use crate::core::audit::Author;
 use crate::core::{Core, Shard};
 use crate::error::rpc_error;
 use disk_check::check_free_space;
@@ -49,8 +49,6 @@ struct Entry {
     action: &'static str,
     detail: String,
     leaving: Option<NodeId>,
-    /// The peer address of the node that replaces it.
-    successor: Option<String>,
 }
 
 impl Changes {
@@ -60,13 +58,7 @@ impl Changes {
 
     /// Adds a joining node.
     pub(crate) async fn add(&self, author: Author, peer_address: String) -> Result<ChangeResponse, Failure> {
-        let entry = Entry {
-            author,
-            action: "cluster add",
-            detail: format!("the node at {peer_address}"),
-            leaving: None,
-            successor: None,
-        };
+        let entry = Entry { author, action: "cluster add", detail: format!("the node at {peer_address}"), leaving: None };
         self.run_audited(entry, move |core, mut steps| async move {
             let hello = probe_at(&core, &peer_address).await?;
             let node = check_joining_node(&core, &core.shards, &peer_address, hello, None).await?;
@@ -78,13 +70,7 @@ impl Changes {
 
     /// Removes a node.
     pub(crate) async fn remove(&self, author: Author, node_id: NodeId) -> Result<ChangeResponse, Failure> {
-        let entry = Entry {
-            author,
-            action: "cluster remove",
-            detail: format!("node {node_id}"),
-            leaving: Some(node_id),
-            successor: None,
-        };
+        let entry = Entry { author, action: "cluster remove", detail: format!("node {node_id}"), leaving: Some(node_id) };
         self.run_audited(entry, move |core, mut steps| async move {
             refresh_members(&core, &core.shards).await?;
             if core.shards.iter().all(|shard| shard.group.status().members.get(node_id).is_none()) {
@@ -116,7 +102,7 @@ impl Changes {
     pub(crate) async fn replace(&self, author: Author, old: NodeId, peer_address: String) -> Result<ChangeResponse, Failure> {
         let detail = format!("node {old} by the node at {peer_address}");
         self.run_audited(
-            Entry { author, action: "cluster replace", detail, leaving: Some(old), successor: Some(peer_address.clone()) },
+            Entry { author, action: "cluster replace", detail, leaving: Some(old) },
             move |core, mut steps| async move {
                 let hello = probe_at(&core, &peer_address).await?;
                 let shards = shards_left(&core, old, &hello.node, &mut steps).await;
@@ -175,18 +161,10 @@ impl Changes {
         Fut: Future<Output = Result<ChangeResponse, Failure>> + Send + 'static,
     {
         self.run_exclusive(move |core, steps| {
-            let (Entry { author, action, detail, leaving, successor }, change) =
-                (entry, Box::pin(change(Arc::clone(&core), steps)));
+            let (Entry { author, action, detail, leaving }, change) = (entry, Box::pin(change(Arc::clone(&core), steps)));
             async move {
                 if leaving == Some(core.own.node_id) {
-                    let (detail, own_version) = (format!("{detail} (requested)"), core.shards[0].store().supported_version());
-                    match successor {
-                        // A rollback, which a stored entry would prevent.
-                        Some(address) if probe_at(&core, &address).await?.state_machine_version < own_version => {
-                            audit::log(&author.entry(&core, action, "", &detail));
-                        }
-                        _ => _ = author.record(&core, action, "", &detail).await,
-                    }
+                    author.record(&core, action, "", &format!("{detail} (requested)")).await;
                     return change.await;
                 }
                 let outcome = change.await;

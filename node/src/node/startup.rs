@@ -143,8 +143,10 @@ async fn write_founders(opening: &Opening<'_>, logs: &[ShardLog]) -> Result<Vec<
             _ => {}
         }
     }
+    // A bootstrap without the list was begun by an earlier release.
+    let version = opening.components.initial_version.min(opening.components.state_machine.version());
     for log in logs {
-        cairn_raft::write_initial_members(log, &members).await?;
+        cairn_raft::write_initial_members(log, &members, if listed.is_empty() { 1 } else { version }).await?;
     }
     Ok(listed)
 }

@@ -13,12 +13,13 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 
+use crate::core::Core;
 use crate::core::components::Components;
-use crate::core::{Core, purge};
 use crate::data_dir::{peer_hints, store_dir};
 use crate::error::Failed;
 use crate::health::monitor::Monitor;
 use crate::limits::disk_space::{DiskState, DiskWatch, LocalDisk};
+use crate::maintenance::purge;
 use crate::runtime::resources::Resources;
 
 /// Inputs of the background tasks.

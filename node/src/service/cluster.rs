@@ -9,14 +9,16 @@ use cairn_api::v1::erasure_server::Erasure;
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_api::v1::{PurgeRequest, PurgeResponse};
 use cairn_machine::NodeId;
+use tokio::time::Instant;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Response, Status};
 
-use super::{author, caller, respond};
+use super::{author, caller, deadline, respond};
 use crate::access::HIDDEN_ID;
 use crate::core::Core;
 use crate::core::audit::Author;
 use crate::core::status::{member, nodes, status};
+use crate::maintenance::{catch_up, remains, upgrade};
 use crate::membership::changes::Changes;
 
 #[derive(Clone)]
@@ -64,6 +66,12 @@ impl Cluster for ClusterService {
         let outcome = self.changes.transfer_leader(request.shard, to).await;
         respond(&self.core, "Cluster/TransferLeader", outcome)
     }
+
+    async fn finish_upgrade(&self, request: Request<v1::FinishUpgradeRequest>) -> Result<Response<v1::ChangeResponse>, Status> {
+        let deadline = deadline(&self.core, request.metadata());
+        let outcome = async { upgrade::finish(&self.core, &author(&self.core, &request)?, deadline).await }.await;
+        respond(&self.core, "Cluster/FinishUpgrade", outcome)
+    }
 }
 
 /// A member's view of the cluster, for a client that cannot reach it.
@@ -90,12 +98,14 @@ impl Addresses for ClusterService {
 #[tonic::async_trait]
 impl Erasure for ClusterService {
     async fn purge(&self, request: Request<PurgeRequest>) -> Result<Response<PurgeResponse>, Status> {
-        let caller = caller(&self.core, &request);
+        let (caller, deadline) = (caller(&self.core, &request), deadline(&self.core, request.metadata()));
         let outcome = async {
             let grants = caller.grants()?;
-            let mut response = purge(&self.core, author(&self.core, &request)?, request.into_inner()).await?;
+            let mut response = purge(&self.core, author(&self.core, &request)?, request.into_inner(), deadline).await?;
             let uploads = response.uploads.iter_mut().map(|upload| &mut upload.persistence_id);
             let ids = uploads.chain(response.deleted_events.iter_mut().map(|deleted| &mut deleted.persistence_id));
+            let ids = ids.chain(response.first_skipped_events.iter_mut().map(|skipped| &mut skipped.persistence_id));
+            let ids = ids.chain(response.first_error_texts.iter_mut().map(|text| &mut text.persistence_id));
             ids.filter(|id| !grants.may_see(id)).for_each(|id| HIDDEN_ID.clone_into(id));
             Ok(response)
         };
@@ -103,13 +113,17 @@ impl Erasure for ClusterService {
     }
 }
 
-async fn purge(core: &Core, author: Author, request: PurgeRequest) -> Result<PurgeResponse, Failure> {
-    if request.purge_id == 0 {
-        return Err(Failure::new(Reason::Invalid, "purge_id: must be a random number other than 0"));
+async fn purge(core: &Core, author: Author, request: PurgeRequest, deadline: Instant) -> Result<PurgeResponse, Failure> {
+    if (request.purge_id == 0) != request.dry_run {
+        return Err(Failure::new(Reason::Invalid, "purge_id: must be a random number other than 0, and 0 in a dry run"));
     }
     let cluster_id = core.identity.cluster_id;
     if request.cluster_id.parse().ok() != Some(cluster_id) {
         return Err(Failure::new(Reason::Invalid, format!("cluster_id: this node belongs to cluster {cluster_id}")));
+    }
+    if request.dry_run {
+        catch_up(core, deadline).await?;
+        return remains::list(core).await;
     }
     if core.purges.is_first_request(request.purge_id) {
         author.record(core, "cluster purge", "", &format!("started purge {:016x}", request.purge_id)).await;

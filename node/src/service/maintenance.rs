@@ -22,7 +22,6 @@ use crate::maintenance::{Progress, catch_up, stats};
 use crate::read::stream::{End, Sink, produce};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-const DETAIL_BYTES_MAX: usize = 256;
 
 pub(crate) struct MaintenanceService {
     pub core: Arc<Core>,
@@ -85,20 +84,9 @@ impl Maintenance for MaintenanceService {
         respond(&self.core, "Maintenance/Undelete", async { call?.undelete(request.into_inner()).await }.await)
     }
 
-    async fn record_deletion(
-        &self,
-        request: Request<v1::RecordDeletionRequest>,
-    ) -> Result<Response<v1::RecordDeletionResponse>, Status> {
-        let v1::RecordDeletionRequest { persistence_id, snapshots, detail } = request.get_ref();
-        let recorded = async {
-            let Call { core, author, deadline, id } = self.call(&request, Access::Delete, persistence_id)?;
-            check_size("detail bytes", detail.len(), DETAIL_BYTES_MAX)?;
-            // A node that is cut off must not give up on the entry, because another can store it.
-            core.barrier_of_member(core.shard_of(&id), deadline).await?;
-            let action = if *snapshots { "snapshot delete" } else { "journal delete-to" };
-            Ok(v1::RecordDeletionResponse { stored: author.record(core, action, persistence_id, detail).await })
-        };
-        respond(&self.core, "Maintenance/RecordDeletion", recorded.await)
+    async fn delete(&self, request: Request<v1::DeleteRequest>) -> Result<Response<v1::DeleteResponse>, Status> {
+        let call = self.call(&request, Access::Delete, &request.get_ref().persistence_id);
+        respond(&self.core, "Maintenance/Delete", async { call?.delete(request.into_inner()).await }.await)
     }
 
     async fn list_audit(&self, request: Request<v1::ListAuditRequest>) -> Result<Response<v1::ListAuditResponse>, Status> {

@@ -67,6 +67,7 @@ async fn out_of_range_numbers_are_rejected() {
         permanent: false,
         writer_id: String::new(),
         epoch: None,
+        revisions: None,
     };
     assert_eq!(reason(journal.delete_to(delete.clone()).await), Reason::Invalid);
     let everything = journal.delete_to(v1::DeleteToRequest { to: i64::MAX, ..delete }).await.expect("is clamped").into_inner();

@@ -1,31 +1,11 @@
-//! Original times and writers, reads by time, and the version gate that imports pass.
+//! Original times and writers, and reads by time.
 
-use std::sync::Arc;
-
-use cairn_api::v1::{self, Failure, Reason};
+use cairn_api::v1::{self, Reason};
 use cairn_client::Cairn;
-use cairn_machine::{Command, Decision, Position, ShardId, Timestamp};
-use cairn_node::internals::{ApplyView, CairnStateMachine, StateMachine};
-use cairn_storage::StoreError;
-use cairn_testkit::{
-    Cluster, Disk, client_of, eventually, joining_settings, peer_address, reason, slow_elections, write_request,
-};
+use cairn_machine::{Position, ShardId, Timestamp};
+use cairn_testkit::{Cluster, client_of, reason, write_request};
 use futures::TryStreamExt;
 use tonic::Status;
-
-/// The state machine of release 0.2.0.
-pub struct Version1;
-
-impl StateMachine for Version1 {
-    fn decide(&self, view: &ApplyView<'_>, command: &Command, moment: Timestamp) -> Result<Decision, StoreError> {
-        assert_eq!(command.version(), 1, "an old node got a new command");
-        CairnStateMachine.decide(view, command, moment)
-    }
-
-    fn version(&self) -> u16 {
-        1
-    }
-}
 
 pub fn import_request(id: &str, number: i64, time: i64) -> v1::ImportRequest {
     let origin = v1::Origin { timestamp_micros: Some(time), writer_id: Some(format!("old-{time}")) };
@@ -37,17 +17,8 @@ pub fn deleted_request(id: &str, number: i64, removed_to: i64) -> v1::ImportRequ
     v1::ImportRequest { origins: Vec::new(), deleted_to: number, removed_to, ..import_request(id, number, 0) }
 }
 
-async fn import(cluster: &Cluster, node: u64, request: v1::ImportRequest) -> Result<v1::WriteResponse, Status> {
+pub async fn import(cluster: &Cluster, node: u64, request: v1::ImportRequest) -> Result<v1::WriteResponse, Status> {
     Ok(cluster.journal(node).import(request).await?.into_inner())
-}
-
-/// Waits for a failure that retrying cannot fix, and returns its message.
-async fn refusal<T>(call: impl AsyncFn() -> Result<T, Status>) -> String {
-    let failure = async || {
-        Failure::from_status(&call().await.err().expect("it is not admitted"))
-            .filter(|failure| failure.reason() == Reason::Unsafe)
-    };
-    eventually("it is refused", failure).await.message
 }
 
 async fn times_read(cairn: &Cairn, since: i64, until: i64) -> [Vec<i64>; 2] {
@@ -97,7 +68,7 @@ async fn future_time_missing_origin_and_swapped_marks_are_refused() {
     ] {
         assert_eq!(reason(import(&cluster, 1, request).await), Reason::Invalid);
     }
-    assert_eq!(cluster.status(1).await.shard_states[0].state_machine_version, 1);
+    assert_eq!(cluster.status(1).await.shard_states[0].position, 0);
 }
 
 #[tokio::test]
@@ -125,55 +96,4 @@ async fn live_readers_never_get_an_event_that_is_imported_as_deleted() {
     cluster.start_all().await;
     let head = client_of(cluster.node(1)).await.journal("a").unwrap().highest().await.unwrap();
     assert_eq!([head.highest.0, head.deleted_to.0, head.removed_to.0], [42, 42, 41]);
-}
-
-#[tokio::test]
-async fn old_node_joins_no_shard_once_one_has_a_new_command() {
-    // One in each shard.
-    for id in ["a", "zz"] {
-        let mut cluster = Cluster::bootstrap_stable(1, 2).await;
-        import(&cluster, 1, import_request(id, 1, 5)).await.unwrap();
-        cluster.add(joining_settings(2, 2), Disk::memory());
-        cluster.member(2).customize(|components| components.state_machine = Arc::new(Version1));
-        cluster.start(2).await;
-        let message = refusal(async || cluster.admin(1).add(v1::AddRequest { peer_address: peer_address(2) }).await).await;
-        assert!(message.contains("upgrade the node first"), "{message}");
-        assert_eq!(cluster.status(1).await.nodes.len(), 1);
-    }
-}
-
-#[tokio::test]
-async fn audit_entry_of_a_replacement_does_not_prevent_its_rollback() {
-    let mut cluster = Cluster::bootstrap_stable(1, 1).await;
-    cluster.add(joining_settings(2, 1), Disk::memory());
-    cluster.member(2).customize(|components| components.state_machine = Arc::new(Version1));
-    cluster.start(2).await;
-    cluster.admin(1).replace(v1::ReplaceRequest { node_id: 1, peer_address: peer_address(2) }).await.unwrap();
-    assert_eq!(cluster.status(2).await.shard_states[0].state_machine_version, 1);
-}
-
-#[tokio::test]
-async fn import_waits_until_every_member_has_reported_its_version() {
-    let mut cluster = Cluster::of_members(3, 1, |_| Disk::memory(), slow_elections);
-    cluster.member(3).customize(|components| components.state_machine = Arc::new(Version1));
-    cluster.start_all().await;
-    for node in 1..=3 {
-        let message = refusal(async || import(&cluster, node, import_request("a", 1, 5)).await).await;
-        assert!(message.contains("node 3 has version 1"), "{message}");
-        refusal(async || import(&cluster, node, deleted_request("a", 1, 0)).await).await;
-    }
-    cluster.write("plain", 1, b"x").await;
-
-    cluster.stop(3).await;
-    let leader = cluster.leader(0).await;
-    assert!(import(&cluster, leader, import_request("a", 1, 5)).await.is_err(), "the stopped node may still be old");
-    cluster.member(3).customize(|components| components.state_machine = Arc::new(CairnStateMachine));
-    cluster.start_all().await;
-    eventually("it is admitted", async || import(&cluster, 3, import_request("a", 1, 5)).await.ok()).await;
-
-    // The version is in the log, so it outlasts a restart and needs no report from a member that is down.
-    (1..=3).for_each(|node| cluster.kill(node));
-    cluster.start_all().await;
-    cluster.kill(3);
-    eventually("it is admitted", async || import(&cluster, 1, import_request("a", 2, 6)).await.ok()).await;
 }

@@ -346,6 +346,7 @@ async fn without_a_quorum_with_space_writes_fail_but_deletions_and_reads_work() 
         permanent: true,
         writer_id: "writer".into(),
         epoch: None,
+        revisions: None,
     };
     eventually("deletions work", async || {
         let leader = cluster.leader(0).await;

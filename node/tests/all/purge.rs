@@ -39,7 +39,7 @@ fn status(cluster: &Cluster, id: u64) -> GroupStatus {
 }
 
 fn request(cluster: &Cluster, purge_id: u64, node_id: u64) -> PurgeRequest {
-    PurgeRequest { purge_id, node_id, cluster_id: cluster.node(1).identity().cluster_id.to_string() }
+    PurgeRequest { purge_id, node_id, cluster_id: cluster.node(1).identity().cluster_id.to_string(), dry_run: false }
 }
 
 /// Polls through node 1.

@@ -29,11 +29,11 @@ fn inspection(sequence_number: i64, original: bool) -> v1::InspectRequest {
     v1::InspectRequest { persistence_id: "a".to_owned(), sequence_number, original }
 }
 
-async fn replay(cairn: &Cairn) -> Vec<StoredEvent> {
+pub async fn replay(cairn: &Cairn) -> Vec<StoredEvent> {
     cairn.journal("a").expect("is valid").replay(..).start().collect_all().await.expect("replays")
 }
 
-async fn trail(cairn: &Cairn) -> Vec<String> {
+pub async fn trail(cairn: &Cairn) -> Vec<String> {
     let (mut entries, mut request) = (Vec::new(), v1::ListAuditRequest { limit: 2, ..Default::default() });
     loop {
         let page = cairn.maintenance().audit_trail(request.clone()).await.expect("lists");
@@ -158,7 +158,7 @@ async fn retry_of_the_original_gets_its_reply_from_every_leader_while_one_node_i
     let original = stored(&cluster.write("a", 1, b"original").await);
     cluster.write("a", 2, b"later").await;
     repair(&cairn, "a", 1, payload("new")).await;
-    let purge = v1::PurgeRequest { purge_id: 7, node_id: 2, cluster_id: cluster.status(1).await.cluster_id };
+    let purge = v1::PurgeRequest { purge_id: 7, node_id: 2, cluster_id: cluster.status(1).await.cluster_id, dry_run: false };
     let original_on = async |node| {
         let response = v1::maintenance_client::MaintenanceClient::new(cluster.channel(node)).inspect(inspection(1, true)).await;
         response.map(|response| stored_event(&response.into_inner().event.expect("is set")).event.payload.bytes)

@@ -208,6 +208,7 @@ async fn deleted_events_are_hidden_unless_requested_and_removed_events_are_gone(
         permanent,
         writer_id: "writer".into(),
         epoch: None,
+        revisions: None,
     };
     let deleted = cluster.journal(leader).delete_to(delete(6, false)).await.expect("is deleted").into_inner();
     assert_eq!((deleted.deleted_to, deleted.highest), (6, 10));

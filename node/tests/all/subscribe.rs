@@ -12,8 +12,8 @@ use cairn_testkit::{Cluster, Disk, WAIT_MAX, client_of, event, eventually, reaso
 use tonic::{Status, Streaming};
 use uuid::Uuid;
 
-use crate::import::Version1;
 use crate::read::{delete, streams, write};
+use crate::upgrade::outdate;
 
 const SHARDS: u16 = 4;
 
@@ -343,7 +343,7 @@ async fn first_offset_of_a_new_cluster_has_a_filter_unless_the_client_cannot_rea
 #[tokio::test]
 async fn offsets_have_no_filter_until_the_last_member_is_upgraded() {
     let mut cluster = Cluster::of_members(3, 1, |_| Disk::memory(), slow_elections);
-    cluster.member(3).customize(|components| components.state_machine = Arc::new(Version1));
+    outdate(&mut cluster, 3, 1);
     cluster.start_all().await;
     cluster.all_ready().await;
     // As after its own upgrade, node 1 knows nothing of the others.

@@ -205,6 +205,7 @@ async fn subscription_skips_events_removed_while_it_catches_up() {
         permanent: true,
         writer_id: "writer".into(),
         epoch: None,
+        revisions: None,
     };
     cluster.journal(1).delete_to(delete).await.expect("is removed");
     let (mut last, mut count) = (0, 0);

@@ -1,5 +1,6 @@
 //! The gate for new commands. A member that cannot apply an entry stops, so a command is admitted only once every member reports a
 //! state machine version that applies it. The first such entry raises the shard's version, and no older node can join after it.
+//! That ends the rollback, so only an operator's `FinishUpgrade` may be that entry.
 //!
 //! Invariant: on one leader, admitting a command of a new version and adding a member never overlap unless the one that comes
 //! second has checked the other.
@@ -7,7 +8,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use cairn_machine::NodeId;
+use cairn_machine::{Command, FIRST_FINISHED_VERSION, NodeId};
 use futures::future::join_all;
 
 use super::Group;
@@ -21,10 +22,16 @@ const FIRST_PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Why a command that needs a newer state machine version is not admitted. It was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VersionError {
+    /// Retrying does not help until an operator has finished the upgrade.
+    #[error("this needs a finished upgrade, after which no node can be rolled back; run `cairn cluster finish-upgrade`")]
+    Unfinished,
+    /// Retry: an earlier leader may have finished the upgrade.
+    #[error("the new leader has not applied its log yet")]
+    CatchingUp,
     /// Retrying does not help until that node is upgraded.
     #[error(
         "this command needs state machine version {needed} on every member, but node {node_id} has version {found}; \
-         upgrade that node, or remove it"
+         upgrade or remove that node, and run `cairn cluster finish-upgrade`"
     )]
     Outdated {
         /// The command's version.
@@ -36,8 +43,8 @@ pub enum VersionError {
     },
     /// Retry once that node responds.
     #[error(
-        "this is the first command of state machine version {needed}, so every member must report that version, but node \
-         {node_id} has not; start that node, or remove it"
+        "every member must report state machine version {needed}, but node {node_id} has not; start or remove that node, and \
+         run `cairn cluster finish-upgrade`"
     )]
     Unreported {
         /// The command's version.
@@ -77,13 +84,21 @@ impl Drop for Joining<'_> {
 }
 
 impl Group {
-    /// Checks that every member can apply a command of state machine version `needed`, before it is proposed or forwarded.
+    /// Checks that every member can apply a command, before it is proposed or, without `is_proposed`, forwarded.
     ///
     /// # Errors
     /// See [`VersionError`].
-    pub fn admit_version(&self, needed: u16) -> Result<(), VersionError> {
+    pub fn admit_version(&self, command: &Command, is_proposed: bool) -> Result<(), VersionError> {
+        // Read before the version, which an entry of an earlier term may raise.
+        let is_caught_up = self.store().applied().is_some_and(|applied| applied.term >= self.term());
+        let needed = command.version();
         if needed <= self.store().state_machine_version() {
             return Ok(());
+        }
+        // A follower may be behind, so it leaves this to the leader.
+        let needs_finished = needed >= FIRST_FINISHED_VERSION && !matches!(command, Command::FinishUpgrade(_));
+        if needs_finished && is_proposed {
+            return Err(if is_caught_up { VersionError::Unfinished } else { VersionError::CatchingUp });
         }
         // Locked first, so that a node is either still joining or in the membership.
         let mut passed = self.inner.version_gate.lock();
@@ -100,7 +115,9 @@ impl Group {
         if let Some(node_id) = unreported {
             return Err(VersionError::Unreported { needed, node_id });
         }
-        passed.raised = passed.raised.max((self.term(), needed));
+        if is_proposed {
+            passed.raised = passed.raised.max((self.term(), needed));
+        }
         Ok(())
     }
 

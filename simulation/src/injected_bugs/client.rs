@@ -1,6 +1,10 @@
 //! Injected client bugs: weakened read consistency, dropped events, and misreported outcomes.
 
-use cairn_client::Freshness;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use cairn_client::{Freshness, PersistenceId, v1};
+use prost::Message;
 
 use super::Bug;
 use crate::history::Outcome;
@@ -26,5 +30,30 @@ pub(crate) fn reported_outcome(bug: Option<Bug>, outcome: Outcome) -> Outcome {
     match (bug, outcome) {
         (Some(Bug::UnknownIsRefused), Outcome::Unknown(why)) => Outcome::NotApplied(why),
         (_, outcome) => outcome,
+    }
+}
+
+/// With `RewindIgnored`, a follower that has resumed at event 2 stays there when it asks for event 1 again.
+#[derive(Clone)]
+pub(crate) struct RewindEditor {
+    /// How the requests from those two events start.
+    requests: Option<[Vec<u8>; 2]>,
+    has_resumed: Arc<AtomicBool>,
+}
+
+impl RewindEditor {
+    pub(crate) fn new(bug: Option<Bug>, id: &PersistenceId) -> Self {
+        let request = |from| v1::FollowRequest { persistence_id: id.to_string(), from, ..Default::default() }.encode_to_vec();
+        Self { requests: (bug == Some(Bug::RewindIgnored)).then(|| [1, 2].map(request)), has_resumed: Arc::default() }
+    }
+
+    /// Edits a chunk that the client sends.
+    pub(crate) fn edit(&self, piece: &mut [u8]) {
+        let Some([first, resumed]) = &self.requests else { return };
+        let find = |request: &[u8]| piece.windows(request.len()).position(|bytes| bytes == request);
+        let has_resumed = self.has_resumed.fetch_or(find(resumed).is_some(), Ordering::Relaxed);
+        if let Some(at) = find(first).filter(|_| has_resumed) {
+            piece[at..at + resumed.len()].copy_from_slice(resumed);
+        }
     }
 }

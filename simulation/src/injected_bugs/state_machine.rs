@@ -76,6 +76,7 @@ impl StateMachine for BrokenStateMachine {
             (Bug::DeleteNotDone, Command::DeleteTo(_)) => Ok(without_changes(decided)),
             (Bug::WatermarkGoesBack, Command::DeleteTo(delete)) => deletions::go_back(view, delete, decided),
             (Bug::DeleteTakesSnapshots, Command::DeleteTo(delete)) => deletions::take_snapshots(view, delete, decided),
+            (Bug::UndeleteUnguarded, Command::Revise(_)) => Ok(deletions::forget_undelete(decided)),
             (Bug::SaveLost, Command::SaveSnapshot(_)) => Ok(without_changes(decided)),
             (Bug::FirstSaveWins, Command::SaveSnapshot(save)) => snapshots::keep_first(view, save, decided),
             (Bug::SaveMadeTwice, Command::SaveSnapshot(save)) => snapshots::save_again(view, save, moment, decided),
@@ -121,6 +122,7 @@ fn cut_at_nul(command: &Command) -> Command {
         Command::PutRecord(command) => &mut command.key,
         Command::Revise(command) => &mut command.persistence_id,
         Command::Audit(command) => &mut command.key,
+        Command::FinishUpgrade(command) => &mut command.key,
     };
     let start = persistence_id.as_str().split('\0').next().unwrap_or_default().to_owned();
     if let Ok(start) = PersistenceId::new(start) {

@@ -7,8 +7,12 @@ use crate::command::Command;
 use crate::ids::Timestamp;
 
 /// The newest state machine version that this build applies. Version 2 added imports, [records](crate::PutRecord),
-/// [repairs and undeletes](crate::Revise), and the [audit trail](crate::Audit).
+/// [repairs and undeletes](crate::Revise), and the [audit trail](crate::Audit). Version 3 added undeletes that no late deletion can
+/// undo, deletions that store their audit entry, and [source offsets](crate::SourcedWrite).
 pub const STATE_MACHINE_VERSION: u16 = 3;
+
+/// From this version on, only [`FinishUpgrade`](crate::FinishUpgrade) raises a shard's version. Any command raises it to an earlier one.
+pub const FIRST_FINISHED_VERSION: u16 = 3;
 
 /// The commands of one Raft entry.
 #[derive(Clone, Debug, PartialEq, Eq)]

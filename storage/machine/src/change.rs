@@ -140,6 +140,30 @@ pub struct Head {
     pub revisions: u32,
     /// No event above this sequence number has a repair, so reading those needs no lookup.
     pub repaired_to: SequenceNumber,
+    /// The highest sequence number at the time of the last guarded undelete, or 0 if there was none.
+    pub undeleted_at: SequenceNumber,
+}
+
+impl Head {
+    /// The revision count that a deletion must carry, to show that it was made after the last undelete.
+    #[must_use]
+    pub fn revisions_to_delete(&self) -> Option<u32> {
+        (self.undeleted_at.0 > 0).then_some(self.revisions)
+    }
+
+    /// The last number that is already deleted in this way.
+    #[must_use]
+    pub fn watermark(&self, permanent: bool) -> SequenceNumber {
+        if permanent { self.removed_to } else { self.deleted_to }
+    }
+
+    /// Raises the watermarks to `to`, which must not exceed the highest number.
+    pub(crate) fn delete_to(&mut self, to: SequenceNumber, permanent: bool) {
+        self.deleted_to = self.deleted_to.max(to);
+        if permanent {
+            self.removed_to = self.removed_to.max(to);
+        }
+    }
 }
 
 /// A writer that has been superseded.

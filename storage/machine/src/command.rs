@@ -37,10 +37,12 @@ pub enum Command {
     DeleteSnapshots(DeleteSnapshots),
     /// Creates, replaces or deletes a record.
     PutRecord(PutRecord),
-    /// Repairs an event, or undoes a logical deletion.
+    /// An operator's repair, deletion or undelete, with its audit entry.
     Revise(Box<Revise>),
     /// Adds an entry to the audit trail.
     Audit(Audit),
+    /// Raises the shard's state machine version.
+    FinishUpgrade(FinishUpgrade),
 }
 
 impl Command {
@@ -61,6 +63,7 @@ impl Command {
             Self::PutRecord(put) => &put.key,
             Self::Revise(revise) => &revise.persistence_id,
             Self::Audit(audit) => &audit.key,
+            Self::FinishUpgrade(finish) => &finish.key,
         }
     }
 
@@ -80,7 +83,10 @@ impl Command {
         match self {
             Self::SourcedWrite(_) | Self::MarkSource(_) => 3,
             Self::Write(write) if write.is_import() => 2,
-            Self::PutRecord(_) | Self::Revise(_) | Self::Audit(_) => 2,
+            Self::PutRecord(_) | Self::Audit(_) => 2,
+            Self::Revise(revise) => revise.revision.version(),
+            Self::DeleteTo(DeleteTo { revisions_read: Some(_), .. }) => 3,
+            Self::FinishUpgrade(finish) => finish.version,
             _ => 1,
         }
     }
@@ -111,7 +117,7 @@ impl Command {
             }
             Self::MarkSource(mark) => mark.source.check(),
             Self::Claim(claim) if claim.writer.is_empty() => Err(Invalid::WriterId { reason: "must not be empty in a claim" }),
-            Self::Claim(_) | Self::AbortUpload(_) => Ok(()),
+            Self::Claim(_) | Self::AbortUpload(_) | Self::FinishUpgrade(_) => Ok(()),
             Self::DeleteTo(delete) => check_range(delete.to),
             Self::SnapshotChunk(chunk) => chunk.check(),
             Self::SaveSnapshot(save) => save.check(),
@@ -119,10 +125,7 @@ impl Command {
             Self::Revise(revise) => revise.check(),
             Self::Audit(audit) => audit.entry.check(),
             Self::DeleteSnapshot(delete) => check_range(delete.sequence_number),
-            Self::DeleteSnapshots(delete) => {
-                check_range(delete.criteria.sequence_number_min)?;
-                check_range(delete.criteria.sequence_number_max)
-            }
+            Self::DeleteSnapshots(delete) => delete.criteria.check(),
         }
     }
 }
@@ -219,6 +222,8 @@ pub struct DeleteTo {
     pub to: SequenceNumber,
     /// Whether to delete permanently and reclaim the space. Such events can no longer be read by any means.
     pub permanent: bool,
+    /// The [`Head::revisions_to_delete`](crate::Head::revisions_to_delete) that the sender read before its first attempt.
+    pub revisions_read: Option<u32>,
     /// The sender, for fencing.
     pub writer: WriterId,
     /// The writer's epoch, if it has one.
@@ -374,6 +379,15 @@ pub(crate) fn record_digest(value: &Bytes) -> [u8; 16] {
     xxhash_rust::xxh3::xxh3_128(value).to_le_bytes()
 }
 
+/// Lets a shard use the commands of a newer state machine version. No older release can apply its log from here on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FinishUpgrade {
+    /// Selects the shard.
+    pub key: PersistenceId,
+    /// At least [`FIRST_FINISHED_VERSION`](crate::FIRST_FINISHED_VERSION).
+    pub version: u16,
+}
+
 /// Snapshot selection criteria. A snapshot matches if it is within all four inclusive bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Criteria {
@@ -396,6 +410,11 @@ impl Criteria {
         timestamp_min: i64::MIN,
         timestamp_max: i64::MAX,
     };
+
+    pub(crate) fn check(&self) -> Result<(), Invalid> {
+        check_range(self.sequence_number_min)?;
+        check_range(self.sequence_number_max)
+    }
 
     /// Whether a snapshot with this sequence number and timestamp matches.
     #[must_use]

@@ -73,7 +73,9 @@ pub fn decide_into<V: View>(view: &V, command: &Command, moment: Timestamp, buff
         Command::DeleteSnapshot(command) => snapshot::decide_delete_one(view, command).map(with_upload_gc),
         Command::DeleteSnapshots(command) => snapshot::decide_delete_matching(view, command).map(with_upload_gc),
         Command::PutRecord(command) => Ok(record::decide(view.shard(), command)),
-        Command::Revise(command) => revise::decide(view, command),
+        Command::Revise(command) => revise::decide(view, command, moment),
+        // Its batch has raised the version.
+        Command::FinishUpgrade(_) => Ok(unchanged(Reply::Record(RecordReply::Stored))),
         Command::Audit(audit) => {
             Ok(Decision { reply: Reply::Record(RecordReply::Stored), changes: vec![Change::PutAuditEntry(audit.entry.clone())] })
         }

@@ -35,12 +35,12 @@ mod slice;
 mod source;
 mod view;
 
-pub use batch::{Batch, STATE_MACHINE_VERSION};
+pub use batch::{Batch, FIRST_FINISHED_VERSION, STATE_MACHINE_VERSION};
 pub use change::{Change, Decision, FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
 pub use codec::{Bodies, BufferedSink, DecodeError, Events, Sink, TaggedEvent, decode_varint};
 pub use command::{
-    AbortUpload, AtomicWrites, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, PutRecord,
-    SaveSnapshot, SnapshotChunk, SnapshotData, Write,
+    AbortUpload, AtomicWrites, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, FinishUpgrade,
+    PutRecord, SaveSnapshot, SnapshotChunk, SnapshotData, Write,
 };
 pub use decide::{Buffers, Store, apply_batch, decide, decide_into};
 pub use event::{AtomicWrite, Event, Invalid, Payload, ReplaySink, StoredEvent, StoredEvents, check_event, check_size};

@@ -1,4 +1,4 @@
-//! Repairs of single events, undeletes, and the audit trail that records them.
+//! An operator's repairs, deletions and undeletes, and the audit trail that records them.
 //!
 //! A repair is an overlay: the stored write keeps its numbers, positions and tags, and readers apply the repair to its event. A purge
 //! may blank a replaced event at any time, so no decision depends on the body of a repaired write.
@@ -7,9 +7,10 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::change::StoredWrite;
+use crate::command::Criteria;
 use crate::decide::digest_of;
 use crate::event::{Event, Invalid, Payload, StoredEvent, check_event, check_size};
-use crate::ids::{PersistenceId, SequenceNumber, Timestamp};
+use crate::ids::{PersistenceId, SaveNumber, SequenceNumber, Timestamp};
 use crate::limits::{ATOMIC_WRITE_BYTES_MAX, AUDIT_ENTRY_BYTES_MAX};
 
 /// The parts of an event that a repair can replace.
@@ -171,7 +172,36 @@ pub enum Revision {
         from: SequenceNumber,
         /// The last number, inclusive.
         to: SequenceNumber,
+        /// Whether it sets [`Head::undeleted_at`](crate::Head::undeleted_at), so that no earlier deletion can undo it.
+        is_guarded: bool,
     },
+    /// Deletes a range of numbers, which must start with the first that is not yet deleted in this way.
+    DeleteEvents {
+        /// The first number, inclusive.
+        from: SequenceNumber,
+        /// The last number, inclusive.
+        to: SequenceNumber,
+        /// See [`DeleteTo::permanent`](crate::DeleteTo::permanent).
+        permanent: bool,
+    },
+    /// Deletes the snapshots that match, if there are as many as the sender counted.
+    DeleteSnapshots {
+        /// Selects the snapshots.
+        criteria: Criteria,
+        /// Later saves are kept.
+        saves_read: SaveNumber,
+        /// How many it deletes.
+        count: u64,
+    },
+}
+
+impl Revision {
+    pub(crate) fn version(&self) -> u16 {
+        match self {
+            Self::Repair(_) | Self::Undelete { is_guarded: false, .. } => 2,
+            Self::Undelete { is_guarded: true, .. } | Self::DeleteEvents { .. } | Self::DeleteSnapshots { .. } => 3,
+        }
+    }
 }
 
 impl Revise {
@@ -182,7 +212,8 @@ impl Revise {
                 repair.content.as_ref().map_or(Ok(()), EventContent::check)?;
                 (repair.sequence_number, repair.sequence_number)
             }
-            Revision::Undelete { from, to } => (*from, *to),
+            Revision::Undelete { from, to, .. } | Revision::DeleteEvents { from, to, .. } => (*from, *to),
+            Revision::DeleteSnapshots { criteria, .. } => return criteria.check(),
         };
         if from.0 == 0 || from > to || to > SequenceNumber::MAX {
             return Err(Invalid::SequenceNumber { found: from.to_wire(), reason: "is out of range" });

@@ -25,7 +25,7 @@ pub enum Reply {
     SaveSnapshot(Result<SaveReply, Refusal>),
     /// The reply to either kind of snapshot deletion.
     DeleteSnapshots(Result<DeleteSnapshotsReply, Refusal>),
-    /// The reply to a change of a record, to a repair or undelete, or to an audit entry.
+    /// The reply to a change of a record, to an operator's change, to an audit entry, or to the end of an upgrade.
     Record(RecordReply),
 }
 
@@ -136,6 +136,8 @@ pub enum Refusal {
         /// The journal's save count. It includes no attempt of this save, so the save can be retried with it as `saves_read`.
         saves: SaveNumber,
     },
+    /// The deletion may have been sent before an undelete, which it would undo.
+    Undeleted,
     /// Snapshot chunks are missing, or do not match the declared count and size.
     UploadIncomplete {
         /// The number of chunks received.

@@ -15,7 +15,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use cairn_machine::limits::RECENT_SAVES_MAX;
 use cairn_machine::{
-    Batch, Buffers, Change, Command, Decision, Head, JournalId, Payload, PersistenceId, Reply, SaveId, SequenceNumber,
+    Batch, Buffers, Change, Command, Decision, Head, JournalId, Payload, PersistenceId, Reply, Revision, SaveId, SequenceNumber,
     ShardState, SnapshotRecord, Store, StoredWrite, View, Write, WriterId, apply_batch,
 };
 
@@ -307,13 +307,20 @@ pub(crate) fn plan(state: &State, loaded: &Loaded, batch: &Batch, guesses: Vec<G
         match command {
             Command::Write(write) => want_writes(state, head, write, || *has_repairs, &mut want),
             Command::SourcedWrite(sourced) => want_writes(state, head, &sourced.write, || *has_repairs, &mut want),
+            Command::Revise(revise) => match revise.revision {
+                Revision::DeleteSnapshots { .. } if head.snapshots == 0 => _ = plan.without_snapshots.insert(head.journal),
+                Revision::DeleteSnapshots { criteria, .. } => {
+                    deleted.add(head, criteria.sequence_number_min, criteria.sequence_number_max);
+                }
+                Revision::Repair(_) | Revision::Undelete { .. } | Revision::DeleteEvents { .. } => {}
+            },
             Command::Claim(_)
             | Command::DeleteTo(_)
             | Command::SnapshotChunk(_)
             | Command::AbortUpload(_)
             | Command::MarkSource(_)
             | Command::PutRecord(_)
-            | Command::Revise(_)
+            | Command::FinishUpgrade(_)
             | Command::Audit(_) => {}
             _ if head.snapshots == 0 => {
                 plan.without_snapshots.insert(head.journal);

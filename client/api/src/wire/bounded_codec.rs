@@ -134,7 +134,7 @@ as_generated! {
     ConsumeRequest, ConsumeResponse, CreateGroupRequest, CreateGroupResponse, DeleteGroupRequest, GroupChanged, ListGroupsRequest,
     ListGroupsResponse, RetryParkedRequest, RetryParkedResponse, SeekGroupRequest, SkipEventRequest, UpdateGroupRequest,
     PruneRequest, PruneResponse, StatsRequest, StatsResponse, InspectRequest, InspectResponse, RepairRequest, RepairResponse,
-    UndeleteRequest, UndeleteResponse, RecordDeletionRequest, RecordDeletionResponse, ListAuditRequest, ListAuditResponse,
+    UndeleteRequest, UndeleteResponse, DeleteRequest, DeleteResponse, FinishUpgradeRequest, ListAuditRequest, ListAuditResponse,
 }
 
 /// A protobuf codec that enforces [`MESSAGE_ELEMENTS_BYTES_MAX`] before decoding.

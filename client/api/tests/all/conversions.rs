@@ -123,6 +123,7 @@ fn known() -> impl Strategy<Value = HighestReply> {
             epoch: WriterEpoch(epoch),
             writer,
             saves: SaveNumber(saves),
+            revisions: u32::try_from(saves).ok(),
         },
     )
 }
@@ -196,7 +197,7 @@ proptest! {
         let claim = Claim { persistence_id: persistence_id.clone(), writer: writer.clone(), epoch_read: WriterEpoch(numbers.0) };
         prop_assert_eq!(Claim::try_from(round_trip(v1::ClaimRequest::from(claim.clone()))).unwrap(), claim);
         let to = SequenceNumber(numbers.0);
-        let delete = DeleteTo { persistence_id, to, permanent, writer, epoch: numbers.1.map(WriterEpoch) };
+        let delete = DeleteTo { persistence_id, to, permanent, revisions_read: permanent.then_some(7), writer, epoch: numbers.1.map(WriterEpoch) };
         prop_assert_eq!(DeleteTo::try_from(round_trip(v1::DeleteToRequest::from(delete.clone()))).unwrap(), delete);
     }
 

@@ -29,7 +29,7 @@ impl Changes {
     ) -> Result<ChangeResponse, Failure> {
         let detail = format!("node {node_id} to {peer_address}");
         self.run_audited(
-            Entry { author, action: "cluster set-address", detail, leaving: None, successor: None },
+            Entry { author, action: "cluster set-address", detail, leaving: None },
             move |core, mut steps| async move {
                 let node = probe_at(&core, &peer_address).await?.node;
                 if node.node_id != node_id {

@@ -3,7 +3,7 @@
 //! Size alone is a poor measure. A tag takes a few bytes in a request, but becomes a row of its own in the state store.
 
 use cairn_machine::limits::BATCH_BYTES_TARGET;
-use cairn_machine::{AtomicWrite, Command, DeleteSnapshots};
+use cairn_machine::{AtomicWrite, Command, DeleteSnapshots, Revision};
 
 use super::{Item, Target};
 
@@ -53,6 +53,10 @@ pub(super) fn of(item: &Item, target: &dyn Target) -> usize {
                 let deleted_max = numbers.min(target.cached_snapshot_count(persistence_id).unwrap_or(SNAPSHOTS_ASSUMED).into());
                 deleted_max as usize * DELETED_SNAPSHOT
             }
+            Command::Revise(revise) => match revise.revision {
+                Revision::DeleteSnapshots { count, .. } => count as usize * DELETED_SNAPSHOT,
+                Revision::Repair(_) | Revision::Undelete { .. } | Revision::DeleteEvents { .. } => 0,
+            },
             Command::Claim(_)
             | Command::DeleteTo(_)
             | Command::SnapshotChunk(_)
@@ -61,7 +65,7 @@ pub(super) fn of(item: &Item, target: &dyn Target) -> usize {
             | Command::SaveSnapshot(_)
             | Command::DeleteSnapshot(_)
             | Command::PutRecord(_)
-            | Command::Revise(_)
+            | Command::FinishUpgrade(_)
             | Command::Audit(_) => 0,
         }
 }

@@ -130,8 +130,12 @@ async fn purge_hides_the_uploads_of_journals_that_the_admin_may_not_read() {
         let upload = v1::UploadRequest { persistence_id: id.into(), save_id: vec![byte; 16].into(), index: 0, data: "x".into() };
         secured.unary::<()>(super::ROOT, "Snapshots/Upload", &upload).await.unwrap();
     }
-    let request =
-        v1::PurgeRequest { purge_id: 1, node_id: 1, cluster_id: secured.cluster.node(1).identity().cluster_id.to_string() };
+    let request = v1::PurgeRequest {
+        purge_id: 1,
+        node_id: 1,
+        cluster_id: secured.cluster.node(1).identity().cluster_id.to_string(),
+        dry_run: false,
+    };
     let done = eventually("the purge ends", async || {
         let response: v1::PurgeResponse = secured.unary("admin", "Erasure/Purge", &request).await.unwrap();
         (response.state() != v1::purge_response::State::Running).then_some(response)

@@ -46,7 +46,7 @@ pub async fn begin_old_bootstrap(machines: &mut Machines, n: u64, initialized_sh
     let (log, writer, _) = Log::open(Arc::new(fs), log.to_owned(), LogSettings::default()).await.expect("opens");
     tokio::spawn(writer.run());
     for shard in (0..initialized_shards).map(ShardId) {
-        cairn_raft::write_initial_members(&log.shard(shard), &[1, 2, 3].map(member)).await.expect("is written");
+        cairn_raft::write_initial_members(&log.shard(shard), &[1, 2, 3].map(member), 1).await.expect("is written");
     }
     log.shutdown().await.expect("closes");
 }

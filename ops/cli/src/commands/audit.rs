@@ -1,14 +1,14 @@
 //! `cairn audit`: lists the audit trail. Also what other commands need to add to it.
 
 use cairn_api::REASON_BYTES_MAX;
-use cairn_client::{Cairn, Error, v1};
-use cairn_machine::{PersistenceId, Timestamp};
+use cairn_client::v1;
+use cairn_machine::Timestamp;
 use clap::{Arg, ArgMatches, Subcommand};
 use serde::Serialize;
 
 use crate::client::cluster::connect;
 use crate::global_options::GlobalOptions;
-use crate::output::{Row, eprint_line};
+use crate::output::Row;
 use crate::text::times::{EventTimes, time};
 
 const REASON: &str = "why";
@@ -43,24 +43,6 @@ pub fn reason() -> Arg {
 pub fn given_reason(matches: &ArgMatches) -> Option<String> {
     let innermost = std::iter::successors(Some(matches), |matches| Some(matches.subcommand()?.1)).last()?;
     innermost.try_get_one::<String>(REASON).ok()?.cloned()
-}
-
-/// Records a deletion before it is made, so that none is without a trace. A cluster that cannot store entries does not prevent it.
-///
-/// # Errors
-/// If the cluster is unavailable, or the deletion would be denied.
-pub async fn record_deletion(cairn: &Cairn, id: &PersistenceId, snapshots: bool, detail: String) -> Result<(), Error> {
-    let request = v1::RecordDeletionRequest { persistence_id: id.to_string(), snapshots, detail };
-    match cairn.maintenance().record_deletion(request).await {
-        Ok(true) => {}
-        Ok(false) | Err(Error::Invalid { .. }) => {
-            eprint_line(format_args!(
-                "cairn: warning: the audit trail may lack this deletion, because a node is down or not upgraded"
-            ));
-        }
-        Err(error) => return Err(error),
-    }
-    Ok(())
 }
 
 /// The field names are a stable interface.

@@ -81,7 +81,16 @@ pub enum ClusterCommand {
     #[command(after_help = "Returns when it is gone, and fails if any may remain. Backups still hold it.\n\
                             --deadline limits only the wait for a node that does not respond.")]
     #[command(arg = audit::reason())]
-    Purge,
+    Purge {
+        /// Only report what it would erase, and what would remain.
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Turn on what this release adds, and end the rollback.
+    #[command(after_help = "Run it once every node has the new release, and you mean to keep it. Until\n\
+                            then, the nodes store only what the previous release reads.")]
+    #[command(arg = audit::reason())]
+    FinishUpgrade,
 }
 
 /// The steps that a cluster change performed.
@@ -97,7 +106,9 @@ struct Changed {
 pub async fn run(command: &ClusterCommand, options: &GlobalOptions) -> anyhow::Result<()> {
     let steps = match command {
         ClusterCommand::Status { check } => return status::run(*check, options).await,
-        ClusterCommand::Purge => return purge::run(options).await,
+        ClusterCommand::Purge { dry_run: true } => return purge::dry_run(options).await,
+        ClusterCommand::Purge { dry_run: false } => return purge::run(options).await,
+        ClusterCommand::FinishUpgrade => connected(options).await?.finish_upgrade().await?,
         ClusterCommand::Add { peer_address } => {
             let cluster = connected(options).await?;
             join_progress::show_during("add", cluster.add(peer_address.as_str()), options).await?

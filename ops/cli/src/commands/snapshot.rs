@@ -69,6 +69,9 @@ pub enum SnapshotCommand {
         which: Which,
         #[command(flatten)]
         bounds: Bounds,
+        /// Only report how many it would delete.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Import snapshots from JSON Lines or a JSON array, plain or gzip.
     #[command(after_help = import_export::FORMAT)]
@@ -167,6 +170,8 @@ struct SavedView {
 struct DeletedView {
     persistence_id: String,
     deleted: u64,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    dry_run: bool,
 }
 
 /// Runs `cairn snapshot`.
@@ -187,7 +192,9 @@ pub async fn run(command: &SnapshotCommand, options: &GlobalOptions) -> anyhow::
         SnapshotCommand::Ls { persistence_id, bounds } => {
             view::list(&connect(options).await?.journal(persistence_id.as_str())?, bounds.criteria(), options.output).await
         }
-        SnapshotCommand::Delete { persistence_id, which, bounds } => delete(persistence_id, which, bounds, options).await,
+        SnapshotCommand::Delete { persistence_id, which, bounds, dry_run } => {
+            delete(persistence_id, which, bounds, *dry_run, options).await
+        }
         SnapshotCommand::Import { file, replace } => {
             abort_uploads_on_error(async |connected| import_export::import_file(file, *replace, options, connected).await).await
         }
@@ -263,41 +270,26 @@ async fn newest(persistence_id: &str, bounds: &Bounds, options: &GlobalOptions) 
     loaded.ok_or_else(|| anyhow!(ExitError::new(Exit::NotFound, format!("no snapshot of {persistence_id:?} matches the bounds"))))
 }
 
-async fn delete(persistence_id: &str, which: &Which, bounds: &Bounds, options: &GlobalOptions) -> anyhow::Result<()> {
+async fn delete(
+    persistence_id: &str,
+    which: &Which,
+    bounds: &Bounds,
+    dry_run: bool,
+    options: &GlobalOptions,
+) -> anyhow::Result<()> {
     let cairn = connect(options).await?;
-    let (journal, Bounds { from, to, since, until }) = (cairn.journal(persistence_id)?, bounds);
-    let given = [("from number", (*from > 0).then(|| from.to_string())), ("to number", to.map(|to| to.to_string()))];
-    let given = given
-        .into_iter()
-        .chain([("since", since), ("until", until)].map(|(name, time)| (name, time.map(|time| time.to_string()))));
-    let within = String::from_iter(given.filter_map(|(name, value)| Some(format!(", {name} {}", value?))));
-    let detail = which.number.map_or_else(|| format!("all snapshots{within}"), |number| format!("snapshot {number}"));
-    audit::record_deletion(&cairn, journal.persistence_id(), true, detail).await?;
-    let deleted = match which.number {
-        Some(number) => journal.delete_snapshot(SequenceNumber(number), None).await?,
-        None => delete_existing(&journal, bounds.criteria()).await?,
+    let criteria = match which.number {
+        Some(number) => Bounds { from: number, to: Some(number), ..bounds.clone() }.criteria(),
+        None => bounds.criteria(),
     };
-    options.output.record(&DeletedView { persistence_id: persistence_id.to_owned(), deleted })
-}
-
-/// Deletes the snapshots that exist now. An error names the last one's sequence number, so that a retry with that bound does not
-/// delete newer snapshots.
-async fn delete_existing(journal: &Journal, criteria: Criteria) -> anyhow::Result<u64> {
-    // Unlike a listing, this read waits for saves that the leader has already admitted.
-    journal.highest().await?;
-    let Some(last) = journal.snapshots(criteria).await?.pop() else { return Ok(0) };
-    let to = last.sequence_number;
-    let deleted = journal.delete_snapshots(Criteria { sequence_number_max: to, ..criteria }).await;
-    deleted.with_context(|| format!("delete up to {to}"))
+    let deleted =
+        cairn.maintenance().delete_snapshots(cairn.journal(persistence_id)?.persistence_id(), criteria, dry_run).await?;
+    options.output.record(&DeletedView { persistence_id: persistence_id.to_owned(), deleted: deleted.snapshots, dry_run })
 }
 
 #[cfg(test)]
 mod tests {
-    use cairn_client::memory::{Fault, MemoryCairn};
-    use cairn_machine::Command;
-
     use super::*;
-    use crate::error;
 
     #[test]
     fn endless_input_is_rejected_as_too_large() {
@@ -305,19 +297,5 @@ mod tests {
             .map(drop)
             .expect_err("the input is endless");
         assert!(refused.to_string().contains("exceeds the snapshot size limit"), "{refused}");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn unknown_outcome_of_delete_all_names_the_last_sequence_number() {
-        let cluster = MemoryCairn::new();
-        let journal = cluster.client().journal("old").expect("a valid id");
-        for number in [7, 9] {
-            let snapshot = NewSnapshot { sequence_number: SequenceNumber(number), ..NewSnapshot::default() };
-            journal.save_snapshot(snapshot).await.expect("it is saved");
-        }
-        cluster.inject(|command| if matches!(command, Command::DeleteSnapshots(_)) { Fault::LoseAnswer } else { Fault::None });
-        let error = delete_existing(&journal, Criteria::LATEST).await.expect_err("the response is lost");
-        assert_eq!(error::exit_of(&error), Exit::Unknown);
-        assert!(error::text(&error).starts_with("delete up to 9: "), "{error:#}");
     }
 }

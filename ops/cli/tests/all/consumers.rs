@@ -298,3 +298,38 @@ fn mistakes_name_the_remedy() {
         assert_fails(setup.consumer(line), 2, message);
     }
 }
+
+#[test]
+fn error_text_goes_with_its_event_and_a_purge_names_what_remains() {
+    let setup = Setup::new(&["--attempts", "1"]);
+    let run = |line: &str| setup.cluster.run(&Vec::from_iter(line.split(' ')));
+    let ids = ["erased", "redacted", "kept"];
+    // The handler quotes the event that it rejects.
+    let _member = setup.spawn(&["sh", "-c", "! grep -o 'secret-[a-z]*' >&2"]);
+    for (parked, id) in (1..).zip(ids) {
+        setup.append(id, &[&format!("secret-{id}")]);
+        wait_for("the id is parked", || {
+            setup.append("good", &["fine"]);
+            (setup.show()["parked"].as_array()?.len() == parked).then_some(())
+        });
+    }
+    let quoted = |text: String| ids.map(|id| text.contains(&format!("secret-{id}")));
+    assert_eq!(quoted(setup.show().to_string()), [true; 3]);
+
+    for line in ["journal delete-to erased all --permanent", "journal replace redacted 1 --text x", "journal skip good 1"] {
+        run(line).ok();
+    }
+    assert!(!quoted(setup.show().to_string())[0]);
+    let planned = run("cluster purge --dry-run -o json").json();
+    assert_eq!(["journals_with_removed_events", "replaced_events", "skipped_events"].map(|name| &planned[name]), [1; 3]);
+    assert_eq!(run("journal show redacted 1 --original --file -").ok(), "secret-redacted", "a dry run erases nothing");
+
+    let report = run("cluster purge").ok();
+    assert!(
+        report.contains("  good: event 1\n") && report.contains("1 error text(s)") && report.contains("  kept: group g"),
+        "{report}"
+    );
+    assert_eq!(quoted(setup.show().to_string()), [false, false, true]);
+    let in_files = std::process::Command::new("grep").args(["-rhoa", "secret-[a-z]*"]).arg(setup.cluster.data_dir(1)).output();
+    assert_eq!(quoted(RunResult::from(in_files.unwrap()).ok()), [false, false, true]);
+}

@@ -55,9 +55,14 @@ fn runbook_repairs_an_event_and_the_trail_has_every_change() {
     assert!(run("journal delete-to a 2 --reason oops").ok().contains("journal undelete --from 1 a"));
     assert!(run("journal undelete --from 1 a").ok().starts_with("Restored events 1 to 2 of a."));
     assert_eq!(texts(&cluster, "a"), ["one", "two", "three"]);
-    for line in
-        ["snapshot delete a --all --from 2", "consumer create g", "consumer seek g --to now", "cluster purge --reason erase"]
-    {
+    for line in [
+        "snapshot delete a --all --dry-run",
+        "cluster purge --dry-run",
+        "snapshot delete a --all --from 2",
+        "consumer create g",
+        "consumer seek g --to now",
+        "cluster purge --reason erase",
+    ] {
         run(line).ok();
     }
     assert_eq!(run("journal show a 2 --original").code, 7);
@@ -77,7 +82,7 @@ fn runbook_repairs_an_event_and_the_trail_has_every_change() {
         ("cluster purge", "erase"),
     ];
     assert_eq!(trail, expected);
-    assert_eq!(records(&cluster, "audit ls a --limit 1")[0]["detail"], "all snapshots, from number 2");
+    assert_eq!(records(&cluster, "audit ls a --limit 1")[0]["detail"], "snapshot 3");
 }
 
 #[test]

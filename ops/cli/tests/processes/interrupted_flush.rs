@@ -48,7 +48,7 @@ fn batch(index: u64) -> Batch {
         })
     };
     let (persistence_id, to) = (name(JOURNALS - 1), SequenceNumber(index - 1));
-    let delete = DeleteTo { persistence_id, to, permanent: true, writer: WriterId::default(), epoch: None };
+    let delete = DeleteTo { persistence_id, to, permanent: true, revisions_read: None, writer: WriterId::default(), epoch: None };
     Batch { moment: Timestamp(1), commands: (0..JOURNALS).map(write).chain([Command::DeleteTo(delete)]).collect() }
 }
 

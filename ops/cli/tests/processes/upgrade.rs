@@ -39,7 +39,7 @@ impl Build {
 
     fn version(self) -> &'static str {
         match self {
-            Self::Released => "0.2.0",
+            Self::Released => "0.3.0",
             Self::Current => env!("CARGO_PKG_VERSION"),
         }
     }
@@ -50,7 +50,7 @@ impl Build {
     }
 }
 
-/// Leaves the three nodes with the shard count unset, which means two to every release.
+/// Leaves the three nodes with the shard count unset, so that they take it from their directories.
 fn unset_shard_count(cluster: &Cluster) {
     for file in (1..=3).map(|node| cluster.settings_file(node)) {
         let text = std::fs::read_to_string(&file).expect("the file is readable");
@@ -70,7 +70,7 @@ fn released_cluster(dir: &Path) -> Cluster {
     cluster
 }
 
-/// The events as the released builds export them.
+/// The events as every release exports them.
 fn events_of(cluster: &Cluster) -> String {
     without_origins(&cluster.run(&["journal", "export", "--order", "id"]).ok())
 }
@@ -120,7 +120,7 @@ fn released_client_keeps_its_data_and_writes_through_a_rolling_upgrade() {
     let endpoints = cluster.endpoints.clone();
     Build::Released.run(&endpoints, &["journal", "import", SAMPLE]).ok();
     Build::Released.run(&endpoints, &["snapshot", "save", "Pigeon.App", "3", SAMPLE]).ok();
-    let imported = Build::Released.run(&endpoints, &["journal", "export"]).ok();
+    let imported = without_origins(&Build::Released.run(&endpoints, &["journal", "export", "--order", "id"]).ok());
     let sample = std::fs::read_to_string(SAMPLE).expect("the sample is readable");
     assert_eq!(imported.lines().count(), sample.lines().count());
 
@@ -192,7 +192,10 @@ fn data_directories_of_every_release_open_under_their_cluster_id() {
             )
         };
         released(&["journal", "import", SAMPLE]).ok();
-        let exported = released(&["journal", "export"]).ok();
+        // Before 0.3.0, this was the only order.
+        let by_id = Some(released(&["journal", "export", "--order", "id"])).filter(|exported| exported.code == 0);
+        let exported = without_origins(&by_id.unwrap_or_else(|| released(&["journal", "export"])).ok());
+        let cluster_id = released(&["-o", "json", "cluster", "status"]).json()["cluster_id"].clone();
         assert_eq!(dev.stop(), 0);
 
         let dev = Cluster::dev(&dir.cluster(), &[]);
@@ -201,7 +204,9 @@ fn data_directories_of_every_release_open_under_their_cluster_id() {
         assert_eq!(dev.stop(), 0);
 
         let cluster = Cluster::nodes_of(&dir.cluster(), &endpoints, 3);
-        assert_eq!(cluster.ready()["cluster_id"], cluster.layout()["cluster_id"], "{release}");
+        assert_eq!(cluster.ready()["cluster_id"], cluster_id, "{release}");
+        assert_eq!(cluster.ready()["upgrade_finished"], false, "{release}");
+        cluster.run(&["cluster", "finish-upgrade"]).ok();
         assert!(events_of(&cluster) == exported, "{release}");
     }
 }
@@ -254,7 +259,7 @@ fn upgraded_cluster_keeps_two_shards_when_it_adds_a_node_and_replaces_one() {
     let dir = ClusterDir::new();
     let mut cluster = released_cluster(&dir.cluster());
     Build::Released.run(&cluster.endpoints, &["journal", "import", SAMPLE]).ok();
-    let imported = Build::Released.run(&cluster.endpoints, &["journal", "export"]).ok();
+    let imported = without_origins(&Build::Released.run(&cluster.endpoints, &["journal", "export", "--order", "id"]).ok());
     roll(&mut cluster, Build::Current, || {});
 
     let (peer, _added) = joining_node(&cluster, 4, Build::Current);
@@ -272,29 +277,88 @@ fn upgraded_cluster_keeps_two_shards_when_it_adds_a_node_and_replaces_one() {
 
 #[test]
 #[ignore = "needs the released binary: run `just compat`"]
-fn released_node_can_replace_an_upgraded_one_until_the_first_new_command() {
+fn nodes_roll_back_in_place_and_by_replacement_until_the_upgrade_is_finished() {
     let _serial = serialize_tests();
     let dir = ClusterDir::new();
     let mut cluster = released_cluster(&dir.cluster());
-    let import = |cluster: &Cluster| {
-        let line = br#"{"persistence_id":"dated","sequence_number":1,"stored":"2001-01-01T00:00:00Z","event":0}"#;
-        cluster.run_with_input(&["journal", "import", "-"], line)
-    };
+    let run = |cluster: &Cluster, line: &str| cluster.run(&Vec::from_iter(line.split(' ')));
     let assert_refused = |result: RunResult| assert!(result.code != 0 && result.err.contains("upgrade"), "{result:?}");
-    assert_refused(import(&cluster));
+    assert_refused(run(&cluster, "cluster finish-upgrade"));
     roll(&mut cluster, Build::Current, || {});
-    cluster.run(&["journal", "import", SAMPLE]).ok();
 
+    // Everything that the last release could do, including what stores an audit entry.
+    cluster.run(&["journal", "import", SAMPLE]).ok();
+    run(&cluster, "journal append a one two three four").ok();
+    cluster.run_with_input(&["snapshot", "save", "a", "2", "-"], b"state").ok();
+    let archive = cluster.dir.join("archive").display().to_string();
+    cluster.run(&["backup", "create", "--to", &archive]).ok();
+    for line in [
+        "journal delete-to a 3",
+        "journal undelete a",
+        "journal delete-to a 1 --permanent",
+        "journal replace a 2 --text new",
+        "journal skip a 3",
+        "snapshot delete a --all",
+        "consumer create g",
+        "cluster purge",
+    ] {
+        run(&cluster, line).ok();
+    }
+    assert!(run(&cluster, "cluster status").ok().contains("cluster finish-upgrade"));
+    let views = |cluster: &Cluster, build: Build| {
+        [&["journal", "read", "a"][..], &["journal", "ls"], &["audit", "ls"]].map(|view| build.run(&cluster.endpoints, view).ok())
+    };
+    let before = views(&cluster, Build::Released);
+    roll(&mut cluster, Build::Released, || {});
+    assert_eq!(views(&cluster, Build::Released), before);
+    Build::Released.run(&cluster.endpoints, &["consumer", "ls"]).ok();
+    Build::Released.run(&cluster.endpoints, &["backup", "create", "--to", &archive]).ok();
+
+    roll(&mut cluster, Build::Current, || {});
     cluster.kill_node(1);
     cluster.endpoints = cluster.endpoints.split_once(',').expect("three endpoints").1.to_owned();
     let (peer, released) = joining_node(&cluster, 4, Build::Released);
     wait_for("it is replaced", || (cluster.run(&["cluster", "replace", "1", &peer]).code == 0).then_some(()));
     wait_until_healthy(&cluster);
-    assert_refused(import(&cluster));
+    assert_refused(run(&cluster, "cluster finish-upgrade"));
 
     wait_for("it is removed", || (cluster.run(&["cluster", "remove", "4"]).code == 0).then_some(()));
     drop(released);
-    import(&cluster).ok();
+    run(&cluster, "cluster finish-upgrade").ok();
+    assert!(!run(&cluster, "cluster status").ok().contains("finish-upgrade"));
     let (peer, _released) = joining_node(&cluster, 5, Build::Released);
     assert_refused(wait_for("it responds", || Some(cluster.run(&["cluster", "add", &peer])).filter(|added| added.code != 5)));
+}
+
+#[test]
+#[ignore = "needs the released binary: run `just compat`"]
+fn node_that_replaces_itself_does_not_end_the_rollback() {
+    let _serial = serialize_tests();
+    let dir = ClusterDir::new();
+    let mut cluster = released_cluster(&dir.cluster());
+    let addresses = (1..=3).map(|node| cluster.ready()["nodes"][node - 1]["peer_address"].as_str().expect("text").to_owned());
+    let peers = Vec::from_iter(addresses).join(",");
+    Build::Released.run(&cluster.endpoints, &["journal", "append", "a", "one"]).ok();
+    roll(&mut cluster, Build::Current, || {});
+
+    cluster.kill_node(3);
+    std::fs::remove_dir_all(cluster.data_dir(3)).expect("the directory is writable");
+    let settings: toml::Table = std::fs::read_to_string(cluster.settings_file(3)).expect("it is readable").parse().expect("TOML");
+    let listen = toml::Table::from_iter([("listen".to_owned(), settings["listen"].clone())]);
+    std::fs::write(cluster.settings_file(3), listen.to_string()).expect("the file is writable");
+    let start = |cluster: &mut Cluster, build: Build| {
+        let mut node = build.command();
+        node.args(["node", "--peers", &peers, "--config"])
+            .arg(cluster.settings_file(3))
+            .arg("--data-dir")
+            .arg(cluster.data_dir(3));
+        cluster.spawn_node(3, &mut node);
+        wait_until_healthy(cluster);
+    };
+    start(&mut cluster, Build::Current);
+    wait_for("it is recorded", || cluster.run(&["audit", "ls"]).out.contains("node join").then_some(()));
+
+    assert_eq!(cluster.stop_node(3), Some(0));
+    start(&mut cluster, Build::Released);
+    assert_eq!(cluster.ready()["nodes"][2]["version"], Build::Released.version());
 }

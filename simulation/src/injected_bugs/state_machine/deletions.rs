@@ -52,3 +52,10 @@ pub(super) fn take_snapshots(view: &ApplyView<'_>, delete: &DeleteTo, mut decide
     decided.changes.extend(covered.iter().map(dropped));
     Ok(decided)
 }
+
+pub(super) fn forget_undelete(mut decided: Decision) -> Decision {
+    if let Some(Change::Head { head, .. }) = decided.changes.first_mut() {
+        head.undeleted_at = SequenceNumber(0);
+    }
+    decided
+}

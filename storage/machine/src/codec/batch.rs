@@ -11,10 +11,10 @@ use super::record::{payload, put_payload};
 use super::repair::{audit_entry, put_audit_entry, put_revise, revise};
 use super::source::{mark, offsets, put_mark, put_offsets};
 use super::wire::{BufferedSink, Length, Reader, Sink, bytes_field, option, signed, varint};
-use crate::batch::{Batch, STATE_MACHINE_VERSION};
+use crate::batch::{Batch, FIRST_FINISHED_VERSION, STATE_MACHINE_VERSION};
 use crate::command::{
-    AbortUpload, AtomicWrites, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, PutRecord,
-    SaveSnapshot, SnapshotChunk, SnapshotData, Write,
+    AbortUpload, AtomicWrites, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, FinishUpgrade,
+    PutRecord, SaveSnapshot, SnapshotChunk, SnapshotData, Write,
 };
 use crate::event::AtomicWrite;
 use crate::ids::{SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
@@ -40,6 +40,10 @@ const REVISE: u8 = 11;
 const AUDIT: u8 = 12;
 /// A write with marks, followed by the number that it skips. Since version 2.
 const WRITE_WITH_SKIP: u8 = 13;
+/// Since version 3.
+const FINISH_UPGRADE: u8 = 14;
+/// A deletion, followed by the revision count that its sender read. Since version 3.
+const DELETE_TO_WITH_REVISIONS: u8 = 15;
 /// The kind and the fields of a write, followed by its source offsets. Since version 3.
 const SOURCED_WRITE: u8 = 20;
 /// Since version 3.
@@ -115,7 +119,8 @@ fn kind(command: &Command) -> u8 {
         Command::SourcedWrite(_) => SOURCED_WRITE,
         Command::MarkSource(_) => MARK_SOURCE,
         Command::Claim(_) => CLAIM,
-        Command::DeleteTo(_) => DELETE_TO,
+        Command::DeleteTo(DeleteTo { revisions_read: None, .. }) => DELETE_TO,
+        Command::DeleteTo(_) => DELETE_TO_WITH_REVISIONS,
         Command::SnapshotChunk(_) => SNAPSHOT_CHUNK,
         Command::AbortUpload(_) => ABORT_UPLOAD,
         Command::SaveSnapshot(_) => SAVE_SNAPSHOT,
@@ -124,6 +129,7 @@ fn kind(command: &Command) -> u8 {
         Command::PutRecord(_) => PUT_RECORD,
         Command::Revise(_) => REVISE,
         Command::Audit(_) => AUDIT,
+        Command::FinishUpgrade(_) => FINISH_UPGRADE,
     }
 }
 
@@ -146,6 +152,13 @@ fn put_command(sink: &mut impl Sink, command: &Command) {
             put_writer(sink, &delete.writer, delete.epoch);
             varint(sink, delete.to.0);
             sink.put_byte(u8::from(delete.permanent));
+            if let Some(revisions) = delete.revisions_read {
+                varint(sink, u64::from(revisions));
+            }
+        }
+        Command::FinishUpgrade(finish) => {
+            bytes_field(sink, finish.key.as_bytes());
+            sink.put(&finish.version.to_le_bytes());
         }
         Command::SnapshotChunk(chunk) => {
             bytes_field(sink, chunk.persistence_id.as_bytes());
@@ -178,10 +191,7 @@ fn put_command(sink: &mut impl Sink, command: &Command) {
         Command::DeleteSnapshots(delete) => {
             bytes_field(sink, delete.persistence_id.as_bytes());
             put_writer(sink, &delete.writer, delete.epoch);
-            varint(sink, delete.criteria.sequence_number_min.0);
-            varint(sink, delete.criteria.sequence_number_max.0);
-            signed(sink, delete.criteria.timestamp_min);
-            signed(sink, delete.criteria.timestamp_max);
+            put_criteria(sink, &delete.criteria);
             option(sink, delete.saves_read, |sink, number| varint(sink, number.0));
         }
     }
@@ -210,11 +220,19 @@ fn command(reader: &mut Reader<'_>, kind: u8) -> Result<Command, DecodeError> {
             writer: reader.writer()?,
             epoch_read: WriterEpoch(reader.varint()?),
         }),
-        DELETE_TO => {
+        DELETE_TO | DELETE_TO_WITH_REVISIONS => {
             let persistence_id = reader.persistence_id()?;
             let (writer, epoch) = writer(reader)?;
             let (to, permanent) = (reader.sequence_number()?, reader.flag()?);
-            Command::DeleteTo(DeleteTo { persistence_id, to, permanent, writer, epoch })
+            let revisions_read = (kind == DELETE_TO_WITH_REVISIONS).then(|| reader.varint_u32()).transpose()?;
+            Command::DeleteTo(DeleteTo { persistence_id, to, permanent, revisions_read, writer, epoch })
+        }
+        FINISH_UPGRADE => {
+            let (key, version) = (reader.persistence_id()?, u16::from_le_bytes(reader.fixed()?));
+            if version < FIRST_FINISHED_VERSION {
+                return Err(reader.malformed());
+            }
+            Command::FinishUpgrade(FinishUpgrade { key, version })
         }
         SNAPSHOT_CHUNK => Command::SnapshotChunk(SnapshotChunk {
             persistence_id: reader.persistence_id()?,
@@ -246,12 +264,7 @@ fn command(reader: &mut Reader<'_>, kind: u8) -> Result<Command, DecodeError> {
         DELETE_SNAPSHOTS => {
             let persistence_id = reader.persistence_id()?;
             let (writer, epoch) = writer(reader)?;
-            let criteria = Criteria {
-                sequence_number_min: reader.sequence_number()?,
-                sequence_number_max: reader.sequence_number()?,
-                timestamp_min: reader.signed()?,
-                timestamp_max: reader.signed()?,
-            };
+            let criteria = criteria(reader)?;
             let saves_read = reader.option(save_number)?;
             Command::DeleteSnapshots(DeleteSnapshots { persistence_id, criteria, saves_read, writer, epoch })
         }
@@ -364,7 +377,23 @@ fn writer(reader: &mut Reader<'_>) -> Result<(WriterId, Option<WriterEpoch>), De
     Ok((reader.writer()?, reader.option(|reader| reader.varint().map(WriterEpoch))?))
 }
 
-fn save_number(reader: &mut Reader<'_>) -> Result<SaveNumber, DecodeError> {
+pub(super) fn put_criteria(sink: &mut impl Sink, criteria: &Criteria) {
+    varint(sink, criteria.sequence_number_min.0);
+    varint(sink, criteria.sequence_number_max.0);
+    signed(sink, criteria.timestamp_min);
+    signed(sink, criteria.timestamp_max);
+}
+
+pub(super) fn criteria(reader: &mut Reader<'_>) -> Result<Criteria, DecodeError> {
+    Ok(Criteria {
+        sequence_number_min: reader.sequence_number()?,
+        sequence_number_max: reader.sequence_number()?,
+        timestamp_min: reader.signed()?,
+        timestamp_max: reader.signed()?,
+    })
+}
+
+pub(super) fn save_number(reader: &mut Reader<'_>) -> Result<SaveNumber, DecodeError> {
     reader.varint().map(SaveNumber)
 }
 

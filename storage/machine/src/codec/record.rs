@@ -24,15 +24,27 @@ const VERSIONED_STATE_FORMAT: u8 = 2;
 const SOURCED_STATE_FORMAT: u8 = 3;
 /// The format of a head that ends with its revisions. All other heads keep [`FORMAT_VERSION`].
 const REVISED_HEAD_FORMAT: u8 = 2;
+/// The format of a revised head that is followed by the mark of an undelete.
+const UNDELETED_HEAD_FORMAT: u8 = 3;
 
 impl Head {
     pub(crate) fn is_revised(&self) -> bool {
         self.revisions > 0 || self.repaired_to.0 > 0
     }
 
+    /// The oldest format that holds the head, so that older releases can read it.
+    fn format(&self) -> u8 {
+        match self {
+            _ if self.undeleted_at.0 > 0 => UNDELETED_HEAD_FORMAT,
+            _ if self.is_revised() => REVISED_HEAD_FORMAT,
+            _ => FORMAT_VERSION,
+        }
+    }
+
     /// Appends the record to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.push(if self.is_revised() { REVISED_HEAD_FORMAT } else { FORMAT_VERSION });
+        let format = self.format();
+        out.push(format);
         varint(out, self.journal.0);
         varint(out, self.highest.0);
         varint(out, self.deleted_to.0);
@@ -55,9 +67,12 @@ impl Head {
             signed(out, save.timestamp);
             out.put(&save.digest.to_le_bytes());
         }
-        if self.is_revised() {
+        if format >= REVISED_HEAD_FORMAT {
             varint(out, u64::from(self.revisions));
             varint(out, self.repaired_to.0);
+        }
+        if format >= UNDELETED_HEAD_FORMAT {
+            varint(out, self.undeleted_at.0);
         }
     }
 
@@ -66,7 +81,7 @@ impl Head {
     /// # Errors
     /// [`DecodeError::UnknownFormat`] or [`DecodeError::Malformed`].
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
-        decode_up_to(REVISED_HEAD_FORMAT, bytes, "journal head", |reader| {
+        decode_up_to(UNDELETED_HEAD_FORMAT, bytes, "journal head", |reader| {
             let mut head = Self {
                 journal: JournalId(reader.varint()?),
                 highest: reader.sequence_number()?,
@@ -85,13 +100,13 @@ impl Head {
             }
             head.former_writers = newest(reader, former_writer)?;
             head.recent_saves = newest(reader, recent_save)?;
-            if bytes[0] == REVISED_HEAD_FORMAT {
+            if bytes[0] >= REVISED_HEAD_FORMAT {
                 (head.revisions, head.repaired_to) = (reader.varint_u32()?, reader.sequence_number()?);
-                if !head.is_revised() {
-                    return Err(reader.malformed());
-                }
             }
-            Ok(head)
+            if bytes[0] >= UNDELETED_HEAD_FORMAT {
+                head.undeleted_at = reader.sequence_number()?;
+            }
+            if head.format() == bytes[0] { Ok(head) } else { Err(reader.malformed()) }
         })
     }
 }

@@ -1,7 +1,8 @@
-//! The encoding of repairs, undeletes and audit entries, in commands and as records.
+//! The encoding of an operator's changes and of audit entries, in commands and as records.
 
 use bytes::Bytes;
 
+use super::batch::{criteria, put_criteria, save_number};
 use super::record::{decode_record, payload, put_payload};
 use super::wire::{Reader, Sink, bytes_field, option, signed, varint};
 use super::{DecodeError, FORMAT_VERSION};
@@ -11,6 +12,10 @@ use crate::repair::{AuditEntry, EventContent, Repair, Revise, Revision};
 // Persisted: never reuse a number.
 const REPAIR: u8 = 0;
 const UNDELETE: u8 = 1;
+// Since version 3.
+const GUARDED_UNDELETE: u8 = 2;
+const DELETE_EVENTS: u8 = 3;
+const DELETE_SNAPSHOTS: u8 = 4;
 
 impl Repair {
     /// Appends the record to `out`.
@@ -52,10 +57,22 @@ pub(super) fn put_revise(sink: &mut impl Sink, revise: &Revise) {
             sink.put_byte(REPAIR);
             put_repair(sink, repair);
         }
-        Revision::Undelete { from, to } => {
-            sink.put_byte(UNDELETE);
+        Revision::Undelete { from, to, is_guarded } => {
+            sink.put_byte(if *is_guarded { GUARDED_UNDELETE } else { UNDELETE });
             varint(sink, from.0);
             varint(sink, to.0);
+        }
+        Revision::DeleteEvents { from, to, permanent } => {
+            sink.put_byte(DELETE_EVENTS);
+            varint(sink, from.0);
+            varint(sink, to.0);
+            sink.put_byte(u8::from(*permanent));
+        }
+        Revision::DeleteSnapshots { criteria, saves_read, count } => {
+            sink.put_byte(DELETE_SNAPSHOTS);
+            put_criteria(sink, criteria);
+            varint(sink, saves_read.0);
+            varint(sink, *count);
         }
     }
     put_audit_entry(sink, &revise.audit);
@@ -67,7 +84,20 @@ pub(super) fn revise(reader: &mut Reader<'_>) -> Result<Revise, DecodeError> {
         revisions_read: reader.varint_u32()?,
         revision: match reader.byte()? {
             REPAIR => Revision::Repair(repair(reader)?),
-            UNDELETE => Revision::Undelete { from: reader.sequence_number()?, to: reader.sequence_number()? },
+            kind @ (UNDELETE | GUARDED_UNDELETE) => {
+                let (from, to) = (reader.sequence_number()?, reader.sequence_number()?);
+                Revision::Undelete { from, to, is_guarded: kind == GUARDED_UNDELETE }
+            }
+            DELETE_EVENTS => Revision::DeleteEvents {
+                from: reader.sequence_number()?,
+                to: reader.sequence_number()?,
+                permanent: reader.flag()?,
+            },
+            DELETE_SNAPSHOTS => Revision::DeleteSnapshots {
+                criteria: criteria(reader)?,
+                saves_read: save_number(reader)?,
+                count: reader.varint()?,
+            },
             _ => return Err(reader.malformed()),
         },
         audit: audit_entry(reader)?,

@@ -10,8 +10,8 @@ use super::*;
 use crate::batch::{Batch, STATE_MACHINE_VERSION};
 use crate::change::{FormerWriter, Head, LastWrite, RecentSave, ShardState, SnapshotRecord, StoredWrite, Upload};
 use crate::command::{
-    AbortUpload, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, PutRecord, SaveSnapshot,
-    SnapshotChunk, SnapshotData, Write,
+    AbortUpload, Claim, Command, Criteria, DeleteMarks, DeleteSnapshot, DeleteSnapshots, DeleteTo, FinishUpgrade, PutRecord,
+    SaveSnapshot, SnapshotChunk, SnapshotData, Write,
 };
 use crate::event::{AtomicWrite, Event, Invalid, Payload};
 use crate::ids::{JournalId, PersistenceId, Position, SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
@@ -128,9 +128,11 @@ fn command() -> impl Strategy<Value = Command> {
     let claim = (persistence_id(), writer(), any_u64()).prop_map(|(persistence_id, writer, epoch_read)| {
         Command::Claim(Claim { persistence_id, writer, epoch_read: WriterEpoch(epoch_read) })
     });
-    let delete = (sender(), sequence_number(), any::<bool>()).prop_map(|((persistence_id, writer, epoch), to, permanent)| {
-        Command::DeleteTo(DeleteTo { persistence_id, to, permanent, writer, epoch })
-    });
+    let delete = (sender(), sequence_number(), any::<(bool, Option<u32>)>()).prop_map(
+        |((persistence_id, writer, epoch), to, (permanent, revisions_read))| {
+            Command::DeleteTo(DeleteTo { persistence_id, to, permanent, revisions_read, writer, epoch })
+        },
+    );
     let chunk = (persistence_id(), save_id(), any::<u32>(), bytes()).prop_map(|(persistence_id, save_id, index, bytes)| {
         Command::SnapshotChunk(SnapshotChunk { persistence_id, save_id, index, bytes })
     });
@@ -149,13 +151,22 @@ fn command() -> impl Strategy<Value = Command> {
     let save = save_snapshot().prop_map(|save| Command::SaveSnapshot(Box::new(save)));
     let record = (persistence_id(), any::<Option<[u8; 16]>>(), option::of(bytes()))
         .prop_map(|(key, replaces, value)| Command::PutRecord(PutRecord { key, replaces, value }));
-    let undelete = (sequence_number(), sequence_number()).prop_map(|(from, to)| Revision::Undelete { from, to });
-    let revise = (persistence_id(), any::<u32>(), prop_oneof![repair().prop_map(Revision::Repair), undelete], audit_entry())
-        .prop_map(|(persistence_id, revisions_read, revision, audit)| {
+    let range = || (sequence_number(), sequence_number(), any::<bool>());
+    let revision = prop_oneof![
+        repair().prop_map(Revision::Repair),
+        range().prop_map(|(from, to, is_guarded)| Revision::Undelete { from, to, is_guarded }),
+        range().prop_map(|(from, to, permanent)| Revision::DeleteEvents { from, to, permanent }),
+        (criteria(), any_u64().prop_map(SaveNumber), any_u64())
+            .prop_map(|(criteria, saves_read, count)| Revision::DeleteSnapshots { criteria, saves_read, count }),
+    ];
+    let finish = persistence_id().prop_map(|key| Command::FinishUpgrade(FinishUpgrade { key, version: STATE_MACHINE_VERSION }));
+    let revise = (persistence_id(), any::<u32>(), revision, audit_entry()).prop_map(
+        |(persistence_id, revisions_read, revision, audit)| {
             Command::Revise(Box::new(Revise { persistence_id, revisions_read, revision, audit }))
-        });
+        },
+    );
     let audit = (persistence_id(), audit_entry()).prop_map(|(key, entry)| Command::Audit(Audit { key, entry }));
-    prop_oneof![write, claim, delete, chunk, abort, save, delete_one, delete_matching, record, prop_oneof![revise, audit]]
+    prop_oneof![write, claim, delete, chunk, abort, save, delete_one, delete_matching, record, prop_oneof![revise, audit, finish]]
 }
 
 /// Overwrites the given offsets with the given values.
@@ -181,14 +192,21 @@ fn head() -> impl Strategy<Value = Head> {
         digest,
     });
     let last = (sequence_number(), 0u64..99, sequence_number(), any_u64(), any::<i64>(), any::<u128>());
-    let rest = (any_u64(), writer(), any::<i64>(), any_u64(), any::<u32>(), option::of((any::<u32>(), sequence_number())));
+    let rest = (
+        any_u64(),
+        writer(),
+        any::<i64>(),
+        any_u64(),
+        any::<u32>(),
+        option::of((any::<u32>(), sequence_number(), sequence_number())),
+    );
     (marks, rest, option::of(last), vec(former, 0..4), vec(saved, 0..4)).prop_map(
         |((journal, one, two, three), rest, last, former_writers, recent_saves)| {
             let mut marks = [one, two, three];
             marks.sort();
             let [removed_to, deleted_to, highest] = marks;
             let (epoch, writer, timestamp, saves, snapshots, revised) = rest;
-            let (revisions, repaired_to) = revised.unwrap_or_default();
+            let (revisions, repaired_to, undeleted_at) = revised.unwrap_or_default();
             let last_write = last.map(|(first, more, previous, position, timestamp, digest)| LastWrite {
                 first,
                 last: SequenceNumber(first.0 + more).min(SequenceNumber::MAX),
@@ -212,6 +230,7 @@ fn head() -> impl Strategy<Value = Head> {
                 snapshots,
                 revisions,
                 repaired_to,
+                undeleted_at,
             }
         },
     )

@@ -146,6 +146,7 @@ fn put_refusal(out: &mut impl Sink, refusal: &Refusal) {
             out.put_byte(7);
             varint(out, saves.0);
         }
+        Refusal::Undeleted => out.put_byte(8),
     }
 }
 
@@ -249,6 +250,10 @@ fn put_head(out: &mut impl Sink, head: &Head) {
     if head.is_revised() {
         varint(out, u64::from(head.revisions));
         varint(out, head.repaired_to.0);
+    }
+    // Likewise for version 2.
+    if head.undeleted_at.0 > 0 {
+        varint(out, head.undeleted_at.0);
     }
 }
 

@@ -113,7 +113,16 @@ impl<V: View> Attempt<'_, V> {
                 return Err(conflict(&self.head));
             }
         }
-        if atomic_write.first <= self.head.highest { Err(conflict(&self.head)) } else { Ok(status) }
+        if atomic_write.first <= self.head.highest || self.deletes_undeleted() { Err(conflict(&self.head)) } else { Ok(status) }
+    }
+
+    /// Marks carry no revision count, so they may be older than an undelete.
+    fn deletes_undeleted(&self) -> bool {
+        let Head { deleted_to, removed_to, undeleted_at, .. } = self.head;
+        let marks = self.write.marks.as_deref();
+        marks.is_some_and(|marks| {
+            deleted_to < marks.deleted_to.min(undeleted_at) || removed_to < marks.removed_to.min(undeleted_at)
+        })
     }
 
     fn store(&mut self, atomic_write: &AtomicWrite, status: WriterStatus) -> WriteOutcome {

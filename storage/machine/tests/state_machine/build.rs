@@ -52,7 +52,14 @@ pub fn claim(journal: &str, by: &str, epoch_read: u64) -> Command {
 }
 
 pub fn delete_to(journal: &str, to: SequenceNumber, permanent: bool) -> Command {
-    Command::DeleteTo(DeleteTo { persistence_id: name(journal), to, permanent, writer: writer(""), epoch: None })
+    Command::DeleteTo(DeleteTo {
+        persistence_id: name(journal),
+        to,
+        permanent,
+        revisions_read: None,
+        writer: writer(""),
+        epoch: None,
+    })
 }
 
 pub fn save(journal: &str, number: u64, id: u64, text: &str) -> SaveSnapshot {

@@ -60,6 +60,9 @@ fn random_commands_match_the_model() {
     for kind in kinds {
         assert!(seen.get(kind).is_some_and(|count| *count >= 100), "{kind} is reached too rarely: {seen:?}");
     }
+    for kind in ["older than an undelete", "events deleted by an operator", "snapshots deleted by an operator"] {
+        assert!(seen.get(kind).is_some_and(|count| *count >= 20), "{kind} is reached too rarely: {seen:?}");
+    }
 }
 
 /// Applies the commands to the model and the store, batch by batch, and counts the kinds of replies.

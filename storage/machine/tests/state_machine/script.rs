@@ -62,6 +62,7 @@ pub fn parse(line: &str) -> Line {
             epoch_read: WriterEpoch(words.need("read")),
         }),
         "delete" => Command::DeleteTo(DeleteTo {
+            revisions_read: None,
             persistence_id: journal(),
             to: words.number("to").expect("a deletion has a bound"),
             permanent: words.words.contains(&"permanent"),

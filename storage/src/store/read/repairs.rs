@@ -12,6 +12,9 @@ use super::queue::Size;
 use crate::engine::{Keyspace, KeyspaceView, Scan};
 use crate::keys::repair;
 use crate::store::apply::read_chunk;
+
+/// Each may hold a replacement of several MiB.
+const REPAIRS_PAGE: usize = 16;
 use crate::store::state::State;
 use crate::store::{Inner, ShardStore, StoreError};
 
@@ -107,6 +110,25 @@ pub(crate) fn read_repairs(
 }
 
 impl ShardStore {
+    /// The next repairs of a journal from the number `from` on, in ascending order. Empty if there are no more.
+    ///
+    /// # Errors
+    /// [`StoreError::Broken`] or [`StoreError::Corrupt`].
+    pub async fn repairs_from(&self, head: &Head, from: SequenceNumber) -> Result<Vec<Repair>, StoreError> {
+        let (journal, to) = (head.journal, head.repaired_to);
+        let (in_memory, keyspace) = {
+            let state = self.inner.state();
+            (Vec::from_iter(state.repairs(journal, from, to).cloned()), Arc::clone(&state.keyspace))
+        };
+        let page = self.inner.reads.run(Size::Large, move || {
+            let flushed = read_repairs(&*keyspace, journal, from..=to, REPAIRS_PAGE)?;
+            // Beyond a full page, the engine may have more.
+            let end = flushed.get(REPAIRS_PAGE - 1).map_or(to, |last| last.sequence_number);
+            Ok::<_, StoreError>(newest(flushed.into_iter().chain(in_memory).filter(|repair| repair.sequence_number <= end)))
+        });
+        page.await.map_err(|error| self.inner.record_error(error))
+    }
+
     /// A journal's head, and the first write that ends at or after `number`. There is none if `number` is permanently deleted or
     /// above the highest.
     ///

@@ -600,6 +600,7 @@ pub(crate) fn write(name: &str, events: &[Event]) -> Command {
 
 pub(crate) fn delete(name: &str, to: u64, permanent: bool) -> Command {
     Command::DeleteTo(DeleteTo {
+        revisions_read: None,
         persistence_id: id(name),
         to: SequenceNumber(to),
         permanent,

@@ -163,7 +163,14 @@ fn command(harness: &Harness, proposal: &Proposal) -> Option<Command> {
         }
         Proposal::Delete { name: number, back, permanent } => {
             let to = SequenceNumber(highest(number).saturating_sub(back));
-            Command::DeleteTo(DeleteTo { persistence_id: id(&name(number)), to, permanent, writer: writer(""), epoch: None })
+            Command::DeleteTo(DeleteTo {
+                persistence_id: id(&name(number)),
+                to,
+                permanent,
+                revisions_read: None,
+                writer: writer(""),
+                epoch: None,
+            })
         }
         Proposal::AbortUpload { name: number, save } => {
             Command::AbortUpload(AbortUpload { persistence_id: id(&name(number)), save_id: SaveId(Uuid::from_u128(save)) })
@@ -206,7 +213,8 @@ fn command(harness: &Harness, proposal: &Proposal) -> Option<Command> {
         }
         Proposal::Undelete { name: number, count } => {
             let to = harness.model.journal(&id(&name(number)))?.deleted_to;
-            harness.revise(&name(number), Revision::Undelete { from: SequenceNumber(to.0.saturating_sub(count)), to })?
+            let (from, is_guarded) = (SequenceNumber(to.0.saturating_sub(count)), count > 1);
+            harness.revise(&name(number), Revision::Undelete { from, to, is_guarded })?
         }
         Proposal::Again(which) => {
             let before: Vec<&Command> = harness.log.iter().flat_map(|applied| &applied.batch.commands).collect();

@@ -1,5 +1,7 @@
 //! `cairn cluster purge`: has every member erase deleted data from its files, and polls them until they have.
 
+mod remains;
+
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -13,10 +15,12 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::status::{any_status, failure_reason, node_deadline};
+use crate::client::cluster::connect;
 use crate::client::direct::NodeClient;
 use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
 use crate::progress;
+use remains::Remains;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const BACKUPS: &str = "Backups, exports and the directories of removed nodes still hold the deleted data.";
@@ -28,17 +32,16 @@ struct Report {
     complete: bool,
     nodes: Vec<NodeReport>,
     uploads: BTreeSet<UploadReport>,
-    /// A purge keeps logically deleted events. This counts their journals, and `deleted_events` names the first few.
-    journals_with_deleted_events: u64,
-    deleted_events: Vec<DeletedReport>,
+    #[serde(flatten)]
+    remains: Remains,
     note: &'static str,
 }
 
 #[derive(Serialize)]
-struct DeletedReport {
-    persistence_id: String,
-    from: i64,
-    to: i64,
+struct DryRunReport {
+    dry_run: bool,
+    #[serde(flatten)]
+    remains: Remains,
 }
 
 #[derive(Serialize)]
@@ -120,6 +123,18 @@ pub async fn run(options: &GlobalOptions) -> anyhow::Result<()> {
     .into())
 }
 
+/// Runs `cairn cluster purge --dry-run`.
+///
+/// # Errors
+/// If the cluster is unavailable.
+pub async fn dry_run(options: &GlobalOptions) -> anyhow::Result<()> {
+    let cairn = connect(options).await?;
+    let request = PurgeRequest { cluster_id: cairn.cluster_id().await?.to_string(), dry_run: true, ..PurgeRequest::default() };
+    let remains = Remains::from(cairn.cluster().purge(request).await?);
+    let lines = Vec::from_iter([format!("Would erase {}.", remains.covered())].into_iter().chain(remains.lines()));
+    options.output.record_or_lines(&DryRunReport { dry_run: true, remains }, &lines)
+}
+
 /// Polls all members until their purges have ended.
 async fn purge(options: &GlobalOptions) -> anyhow::Result<BTreeMap<u64, Member>> {
     let deadline = node_deadline(options);
@@ -132,7 +147,7 @@ async fn purge(options: &GlobalOptions) -> anyhow::Result<BTreeMap<u64, Member>>
         endpoints.push_back(NodeClient::new(address, deadline, &options.credentials)?);
     }
     let (high, low) = Uuid::new_v4().as_u64_pair();
-    let request = PurgeRequest { purge_id: (high ^ low).max(1), node_id: 0, cluster_id: status.cluster_id };
+    let request = PurgeRequest { purge_id: (high ^ low).max(1), node_id: 0, cluster_id: status.cluster_id, dry_run: false };
     let member = |node: &Node| {
         let mut routes = endpoints.clone();
         if !options.endpoints.contains(&node.client_address) {
@@ -191,11 +206,9 @@ fn report(members: &BTreeMap<u64, Member>) -> Report {
         .collect();
     let complete =
         nodes.iter().all(|node| node.purged && node.quarantined.is_empty()) && !uploads.iter().any(|upload| upload.abandoned);
-    let most = members.values().map(|member| &member.progress).max_by_key(|progress| progress.journals_with_deleted_events);
-    let PurgeResponse { journals_with_deleted_events, deleted_events, .. } = most.cloned().unwrap_or_default();
-    let deleted_events =
-        deleted_events.into_iter().map(|it| DeletedReport { persistence_id: it.persistence_id, from: it.from, to: it.to });
-    Report { complete, nodes, uploads, journals_with_deleted_events, deleted_events: deleted_events.collect(), note: BACKUPS }
+    // The members have listed them at different times.
+    let remains = members.values().map(|member| Remains::from(member.progress.clone())).max_by_key(Remains::count);
+    Report { complete, nodes, uploads, remains: remains.unwrap_or_default(), note: BACKUPS }
 }
 
 fn lines(report: &Report) -> Vec<String> {
@@ -218,17 +231,7 @@ fn lines(report: &Report) -> Vec<String> {
             format!("shard {shard}: a snapshot upload of {persistence_id:?} is unfinished, and was kept")
         });
     }
-    if let journals @ 1.. = report.journals_with_deleted_events {
-        lines.push(format!(
-            "Logically deleted events remain in {journals} journal(s). To erase them, delete them with --permanent and purge again:"
-        ));
-        let range =
-            |DeletedReport { persistence_id, from, to }: &DeletedReport| format!("  {persistence_id}: events {from} to {to}");
-        lines.extend(report.deleted_events.iter().map(range));
-        if journals > report.deleted_events.len() as u64 {
-            lines.push("  and more: in `cairn journal ls`, their `deleted to` is above their `removed to`".to_owned());
-        }
-    }
+    lines.extend(report.remains.lines());
     lines.push(report.note.to_owned());
     lines
 }

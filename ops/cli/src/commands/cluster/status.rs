@@ -12,7 +12,7 @@ use anyhow::anyhow;
 use bytesize::ByteSize;
 use cairn_api::v1::{Node, Shard, StatusResponse};
 use cairn_client::Error;
-use cairn_machine::NodeId;
+use cairn_machine::{FIRST_FINISHED_VERSION, NodeId};
 use futures::future::{join_all, select_ok};
 use futures::{FutureExt, Stream, StreamExt, stream};
 use serde::Serialize;
@@ -40,6 +40,8 @@ struct ClusterView {
     nodes: Vec<NodeView>,
     /// Shards whose replicas have different states at the same index, which indicates corruption.
     diverged: Vec<u32>,
+    /// False while a node has a newer state machine than a shard uses, so that it can still be rolled back.
+    upgrade_finished: bool,
 }
 
 /// The status of one node.
@@ -200,6 +202,12 @@ impl ClusterView {
                     line(format_args!("\n{secrets}"))?;
                 }
                 access::summary(&self.nodes).iter().try_for_each(|files| line(format_args!("{files}")))?;
+                if !self.upgrade_finished {
+                    let finish = options.suggest("cluster finish-upgrade", &[]);
+                    line(format_args!(
+                        "\nThe upgrade is not finished, so nodes can still be rolled back. To finish it, run `{finish}`."
+                    ))?;
+                }
             }
         }
         for warning in access::warnings(&self.nodes).into_iter().chain(peers::warnings(&self.nodes)) {
@@ -346,7 +354,17 @@ async fn view(endpoint: &NodeClient, first: &StatusResponse, deadline: Duration,
     let shards = (0..first.shards).filter_map(|shard| shard_view(shard, &statuses)).collect();
     let diverged = (0..first.shards).filter(|&shard| differs(shard, &statuses)).collect();
     let nodes = responses.iter().map(|(node, status)| node_view(node, status)).collect();
-    ClusterView { cluster_id: first.cluster_id.clone(), shards, nodes, diverged }
+    let upgrade_finished = (0..first.shards).all(|shard| is_upgraded(shard, &statuses));
+    ClusterView { cluster_id: first.cluster_id.clone(), shards, nodes, diverged, upgrade_finished }
+}
+
+/// Whether a shard uses the newest state machine of any node. A replica that has applied no command yet says nothing.
+fn is_upgraded(shard: u32, statuses: &[&StatusResponse]) -> bool {
+    let replicas = statuses.iter().flat_map(|status| &status.shard_states);
+    let replicas = replicas.filter(|replica| replica.shard == shard && replica.applied_index > 0);
+    let used = replicas.map(|replica| replica.state_machine_version).max();
+    let newest = statuses.iter().map(|status| status.state_machine_version).max().unwrap_or(0);
+    newest < FIRST_FINISHED_VERSION.into() || used.is_none_or(|used| used >= newest)
 }
 
 /// Keeps the endpoint's own not-ready reasons. If it runs on a copy of a member's data, `member` came from the original.
@@ -517,7 +535,8 @@ mod tests {
         let missing = |state: &str, leader_answers, voters: &[u64]| {
             let nodes = vec![NodeView { node_id: 1, state: state.to_owned(), ..NodeView::default() }];
             let shards = vec![ShardView { leader_answers, voters: voters.to_vec(), ..ShardView::default() }];
-            ClusterView { cluster_id: String::new(), shards, nodes, diverged: Vec::new() }.health_problem()
+            ClusterView { cluster_id: String::new(), shards, nodes, diverged: Vec::new(), upgrade_finished: true }
+                .health_problem()
         };
         assert_eq!(missing("ready", true, &[1]), None);
         assert_eq!(missing("unreachable", true, &[1]).as_deref(), Some("node 1: unreachable"));

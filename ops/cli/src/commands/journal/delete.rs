@@ -6,7 +6,6 @@ use clap::{Args, value_parser};
 use serde::Serialize;
 
 use crate::client::cluster::connect;
-use crate::commands::audit;
 use crate::global_options::GlobalOptions;
 use crate::output::{Format, line, one_line};
 
@@ -40,8 +39,10 @@ struct UndeletedView<'a> {
 #[derive(Serialize)]
 struct DeletedView {
     persistence_id: String,
-    deleted_to: u64,
-    highest: u64,
+    /// The first number that this command deleted, if it deleted any.
+    deleted_from: Option<i64>,
+    deleted_to: i64,
+    highest: i64,
     permanent: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     dry_run: bool,
@@ -63,38 +64,30 @@ pub(super) async fn run(
     options: &GlobalOptions,
 ) -> anyhow::Result<()> {
     let cairn = connect(options).await?;
-    let journal = cairn.journal(id)?;
-    let known = journal.highest().await?;
-    let (from, to) = (if permanent { known.removed_to } else { known.deleted_to }.0 + 1, to.min(known.highest));
-    let (deleted_to, highest, advice) = if dry_run {
-        let advice =
-            if from <= to.0 { format!("Would delete events {from} to {to}.") } else { "Would delete nothing.".to_owned() };
-        (known.deleted_to.max(to), known.highest, advice)
-    } else {
-        if from <= to.0 {
-            let detail = format!("events {from} to {to}{}", if permanent { ", permanently" } else { "" });
-            audit::record_deletion(&cairn, journal.persistence_id(), false, detail).await?;
-        }
-        let deleted = journal.delete_to(to, if permanent { Deletion::Permanent } else { Deletion::Logical }).await?;
-        let purge = options.suggest("cluster purge", &[]);
-        let advice = match (from > to.0, permanent) {
-            (true, _) => "Nothing was deleted.".to_owned(),
-            (_, true) => format!("To erase the events from the nodes' files, run `{purge}`."),
-            (_, false) => {
-                let undelete = one_line(&options.suggest(&format!("journal undelete --from {from}"), &[id]));
-                // With the number, since `all` would also cover the events that are written meanwhile.
-                let erase = one_line(&options.suggest("journal delete-to --permanent", &[id, &to.to_string()]));
-                format!(
-                    "The events are hidden. To undo that, run `{undelete}`.\n\
-                     To erase all events up to {to}, run `{erase}` and then `{purge}`."
-                )
-            }
-        };
-        (deleted.deleted_to, deleted.highest, advice)
-    };
+    let deletion = if permanent { Deletion::Permanent } else { Deletion::Logical };
+    let deleted = cairn.maintenance().delete_events(cairn.journal(id)?.persistence_id(), to, deletion, dry_run).await?;
     // Events above `to` that an earlier request deleted may be only logically deleted.
-    let deleted_to = if permanent { deleted_to.min(to) } else { deleted_to }.0;
-    options.output.record(&DeletedView { persistence_id: id.to_owned(), deleted_to, highest: highest.0, permanent, dry_run })?;
+    let deleted_to = if permanent { deleted.deleted_to.min(to.min(SequenceNumber::MAX).to_wire()) } else { deleted.deleted_to };
+    let (v1::DeleteResponse { from, to, highest, .. }, purge) = (deleted, options.suggest("cluster purge", &[]));
+    let advice = match (to > 0, dry_run) {
+        (false, true) => "Would delete nothing.".to_owned(),
+        (true, true) => format!("Would delete events {from} to {to}."),
+        (false, false) => "Nothing was deleted.".to_owned(),
+        (true, false) if permanent => {
+            format!("Deleted events {from} to {to}. To erase them from the nodes' files, run `{purge}`.")
+        }
+        (true, false) => {
+            let undelete = one_line(&options.suggest(&format!("journal undelete --from {from}"), &[id]));
+            // With the number, since `all` would also cover the events that are written meanwhile.
+            let erase = one_line(&options.suggest("journal delete-to --permanent", &[id, &to.to_string()]));
+            format!(
+                "Events {from} to {to} are hidden. To undo that, run `{undelete}`.\n\
+                 To erase all events up to {to}, run `{erase}` and then `{purge}`."
+            )
+        }
+    };
+    let (persistence_id, deleted_from) = (id.to_owned(), (to > 0).then_some(from));
+    options.output.record(&DeletedView { persistence_id, deleted_from, deleted_to, highest, permanent, dry_run })?;
     if options.output == Format::Json { Ok(()) } else { line(format_args!("\n{advice}")) }
 }
 

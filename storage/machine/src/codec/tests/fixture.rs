@@ -54,6 +54,7 @@ fn batch() -> Batch {
             }),
             Command::Claim(Claim { persistence_id: name("b"), writer: writer("w"), epoch_read: WriterEpoch(u64::MAX) }),
             Command::DeleteTo(DeleteTo {
+                revisions_read: None,
                 persistence_id: name("c"),
                 to: SequenceNumber::MAX,
                 permanent: true,
@@ -273,7 +274,7 @@ fn encoding_of_repairs_is_unchanged() {
     let entry = AuditEntry { time: Timestamp(7), bytes: Bytes::from_static(b"entry") };
     check("format-v2/audit-entry", &entry, &encoded(&entry, AuditEntry::encode), AuditEntry::decode);
     let revise = |revision| Revise { persistence_id: name("a"), revisions_read: 2, revision, audit: entry.clone() };
-    let revisions = [Revision::Repair(repair), Revision::Undelete { from: SequenceNumber(1), to: number }];
+    let revisions = [Revision::Repair(repair), Revision::Undelete { from: SequenceNumber(1), to: number, is_guarded: false }];
     let mut commands = Vec::from(revisions.map(|revision| Command::Revise(Box::new(revise(revision)))));
     commands.push(Command::Audit(Audit { key: name("a"), entry }));
     let batch = Batch { moment: Timestamp(7), commands };
@@ -305,4 +306,32 @@ fn encoding_of_source_offsets_is_unchanged() {
     };
     let state = ShardState { version: 3, sources: vec![SourceState::new(source), known], ..shard_state() };
     check("format-v3/shard-state-with-sources", &state, &encoded(&state, ShardState::encode), ShardState::decode);
+}
+
+#[test]
+fn version_3_encoding_of_deletions_and_upgrades_is_unchanged() {
+    let (from, to) = (SequenceNumber(1), SequenceNumber(300));
+    let audit = AuditEntry { time: Timestamp(7), bytes: Bytes::from_static(b"entry") };
+    let revisions = [
+        Revision::Undelete { from, to, is_guarded: true },
+        Revision::DeleteEvents { from, to, permanent: true },
+        Revision::DeleteSnapshots { criteria: Criteria::LATEST, saves_read: SaveNumber(5), count: 4 },
+    ];
+    let revise = |revision| Revise { persistence_id: name("a"), revisions_read: 2, revision, audit: audit.clone() };
+    let mut commands = Vec::from(revisions.map(|revision| Command::Revise(Box::new(revise(revision)))));
+    let (persistence_id, writer) = (name("a"), writer("writer"));
+    commands.push(Command::DeleteTo(DeleteTo {
+        persistence_id,
+        to,
+        permanent: false,
+        revisions_read: Some(3),
+        writer,
+        epoch: None,
+    }));
+    commands.push(Command::FinishUpgrade(FinishUpgrade { key: name("0"), version: 3 }));
+    assert!(commands.iter().all(|command| command.version() == 3));
+    let batch = Batch { moment: Timestamp(7), commands };
+    check("format-v3/deletions-and-upgrade", &batch, &batch.encode(), Batch::decode);
+    let head = Head { revisions: 1, undeleted_at: to, ..head() };
+    check("format-v3/undeleted-head", &head, &encoded(&head, Head::encode), Head::decode);
 }

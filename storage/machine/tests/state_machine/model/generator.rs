@@ -66,6 +66,7 @@ impl Step {
             81..89 => self.repair(model),
             89..92 => vec![self.undelete(model)],
             92 => vec![Command::Audit(Audit { key: self.journal(), entry: audit_entry(model) })],
+            93..97 => vec![self.audited_deletion(model)],
             _ => self.retry(history),
         }
     }
@@ -156,7 +157,20 @@ impl Step {
             _ => SequenceNumber::MAX,
         };
         let permanent = self.two.is_multiple_of(2);
-        Command::DeleteTo(DeleteTo { persistence_id: self.journal(), to, permanent, writer, epoch })
+        let revisions = model.revisions_and_deleted_to(&self.journal()).0;
+        let revisions_read = [None, Some(revisions), revisions.checked_sub(1)][usize::from(self.three % 3)];
+        Command::DeleteTo(DeleteTo { persistence_id: self.journal(), to, permanent, revisions_read, writer, epoch })
+    }
+
+    /// An operator's deletion, whose expected effect is sometimes wrong.
+    fn audited_deletion(&self, model: &Model) -> Command {
+        let from = SequenceNumber(model.revisions_and_deleted_to(&self.journal()).1 + 1 + u64::from(self.three == 0));
+        let (to, saves_read) = (SequenceNumber(from.0 + u64::from(self.three % 2)), SaveNumber(u64::from(self.three) * 4));
+        let revision = match self.one % 3 {
+            0 => Revision::DeleteEvents { from, to, permanent: self.two < 4 },
+            _ => Revision::DeleteSnapshots { criteria: Criteria::LATEST, saves_read, count: u64::from(self.two % 4).div_ceil(2) },
+        };
+        self.revise(model, revision)
     }
 
     /// A repair of a recent event, which may be permanently deleted, and often a retry of its write.
@@ -175,7 +189,8 @@ impl Step {
     fn undelete(&self, model: &Model) -> Command {
         let (_, deleted_to) = model.revisions_and_deleted_to(&self.journal());
         let to = SequenceNumber((deleted_to + u64::from(self.two == 0)).max(1));
-        self.revise(model, Revision::Undelete { from: SequenceNumber(to.0.saturating_sub(u64::from(self.one % 3)).max(1)), to })
+        let from = SequenceNumber(to.0.saturating_sub(u64::from(self.one % 3)).max(1));
+        self.revise(model, Revision::Undelete { from, to, is_guarded: self.three > 3 })
     }
 
     fn revise(&self, model: &Model, revision: Revision) -> Command {

@@ -39,6 +39,8 @@ struct Journal {
     /// Every applied repair: its event's number, the new payload, and whether it skips.
     repairs: Vec<(u64, Option<Bytes>, bool)>,
     undeletes: u32,
+    /// The numbers of the events that the journal had at its last guarded undelete.
+    guarded: BTreeSet<u64>,
     /// Every applied save: the request, and the timestamp that it got.
     saves: Vec<(SaveSnapshot, i64)>,
     snapshots: BTreeMap<u64, Snapshot>,
@@ -80,7 +82,7 @@ impl Default for Journal {
     fn default() -> Self {
         let initial = Tenure { writer: writer(""), epoch: 0, has_writer: false };
         let (stored, deletions, repairs, saves, snapshots) = Default::default();
-        Self { stored, tenures: vec![initial], deletions, repairs, undeletes: 0, saves, snapshots }
+        Self { stored, tenures: vec![initial], deletions, repairs, undeletes: 0, guarded: BTreeSet::new(), saves, snapshots }
     }
 }
 
@@ -104,6 +106,11 @@ impl Stored {
 impl Journal {
     fn highest(&self) -> u64 {
         self.stored.iter().map(Stored::last).max().unwrap_or(0)
+    }
+
+    /// Whether raising a watermark from `from` to `to` covers a guarded number.
+    fn guards(&self, from: u64, to: u64) -> bool {
+        self.guarded.iter().any(|number| from < *number && *number <= to)
     }
 
     fn deleted_to(&self) -> u64 {
@@ -185,9 +192,12 @@ impl Model {
             Command::SnapshotChunk(chunk) => Reply::SnapshotChunk(self.chunk(chunk, now)),
             Command::AbortUpload(abort) => return self.abort(abort),
             Command::SourcedWrite(_) | Command::MarkSource(_) => unreachable!("source offsets have tests of their own"),
-            Command::PutRecord(_) => unreachable!("records belong to no journal, and have tests of their own"),
+            Command::PutRecord(_) | Command::FinishUpgrade(_) => {
+                unreachable!("it belongs to no journal, and has tests of its own")
+            }
             Command::Revise(revise) => {
-                let kind = self.revise(revise);
+                let kind = self.revise(revise, now);
+                self.dropped_idle = false;
                 let reply = if kind.is_some() { RecordReply::Stored } else { RecordReply::Changed };
                 return (Reply::Record(reply), vec![kind.unwrap_or("revision refused")]);
             }
@@ -300,7 +310,10 @@ impl Model {
         let is_out_of_order = write.after.is_some() && refused_one;
         let is_not_after = !stored_one && write.after.is_some_and(|after| after.0 != journal.highest());
         let is_taken = atomic_write.first().0 <= journal.highest();
-        (is_out_of_order || is_not_after || is_taken).then(|| journal.conflict())
+        let deletes_guarded = write.marks.as_ref().is_some_and(|marks| {
+            journal.guards(journal.deleted_to(), marks.deleted_to.0) || journal.guards(journal.removed_to(), marks.removed_to.0)
+        });
+        (is_out_of_order || is_not_after || is_taken || deletes_guarded).then(|| journal.conflict())
     }
 
     fn store(&mut self, journal: &mut Journal, write: &Write, atomic_write: &AtomicWrite, now: i64) -> WriteOutcome {
@@ -356,6 +369,10 @@ impl Model {
         let deletes = to > done_to;
         if deletes {
             journal.fence_maintenance(&delete.writer, delete.epoch)?;
+            let is_later = delete.to.0 == to && !journal.guarded.contains(&to);
+            if journal.guards(done_to, to) && !is_later && delete.revisions_read != Some(journal.revisions()) {
+                return Err(Refusal::Undeleted);
+            }
             journal.deletions.push((to, delete.permanent));
         }
         let reply = DeleteReply { deleted_to: SequenceNumber(journal.deleted_to()), highest: SequenceNumber(journal.highest()) };
@@ -366,7 +383,7 @@ impl Model {
     }
 
     /// Returns the kind of change, or `None` if it is rejected.
-    fn revise(&mut self, revise: &Revise) -> Option<&'static str> {
+    fn revise(&mut self, revise: &Revise, now: i64) -> Option<&'static str> {
         let journal = self
             .journals
             .get_mut(revise.persistence_id.as_str())
@@ -377,12 +394,27 @@ impl Model {
                 journal.repairs.push((number, repair.content.clone().map(|content| content.payload.bytes), repair.is_skipped));
                 "repaired"
             }
-            Revision::Undelete { from, to } if from.0 > journal.removed_to() && to.0 == journal.deleted_to() => {
+            Revision::Undelete { from, to, is_guarded } if from.0 > journal.removed_to() && to.0 == journal.deleted_to() => {
                 journal.deletions.iter_mut().for_each(|(bound, _)| *bound = (from.0 - 1).min(*bound));
                 journal.undeletes += 1;
+                if *is_guarded {
+                    journal.guarded = (1..=journal.highest()).collect();
+                }
                 "undeleted"
             }
             Revision::Undelete { .. } => return None,
+            &Revision::DeleteEvents { from, to, permanent } => {
+                let done_to = if permanent { journal.removed_to() } else { journal.deleted_to() };
+                (from.0 == done_to + 1 && to.0 <= journal.highest()).then(|| journal.deletions.push((to.0, permanent)))?;
+                self.drop_idle(None, now);
+                "events deleted by an operator"
+            }
+            &Revision::DeleteSnapshots { saves_read, count, .. } => {
+                let saved_before = journal.snapshots.values().filter(|snapshot| snapshot.number <= saves_read.0).count() as u64;
+                (count > 0 && count == saved_before).then(|| journal.snapshots.retain(|_, kept| kept.number > saves_read.0))?;
+                self.drop_idle(None, now);
+                "snapshots deleted by an operator"
+            }
         };
         self.audited.insert(revise.audit.time.0);
         Some(kind)
@@ -644,6 +676,7 @@ fn refusal_kind(refusal: &Refusal) -> &'static str {
         Refusal::Fenced { .. } => "fenced",
         Refusal::EpochMoved { .. } => "epoch moved",
         Refusal::Forgotten => "forgotten",
+        Refusal::Undeleted => "older than an undelete",
         Refusal::Overtaken { .. } => "overtaken",
         Refusal::Invalid(_) => "save id taken",
         Refusal::UploadIncomplete { .. } => "incomplete",

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_api::v1::purge_response::{DeletedEvents, State, Upload};
-use cairn_api::v1::{Failure, PurgeResponse};
+use cairn_api::v1::PurgeResponse;
+use cairn_api::v1::purge_response::{State, Upload};
 use cairn_machine::limits::UPLOAD_IDLE_MICROS_MAX;
 use cairn_storage::StoreError;
 use cairn_storage::engine::CompactionOutcome;
@@ -15,8 +15,8 @@ use cairn_storage::log::Log;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::access::Visible;
-use crate::core::journal_pages::JournalPages;
+use super::remains;
+use crate::consume::error_texts;
 use crate::core::{Core, Shard};
 use crate::data_dir::old_files;
 
@@ -33,8 +33,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const WAL_MAX: Duration = Duration::from_secs(15 * 60);
 /// The steps beside the one for each shard: catching up, the logs and the WAL.
 const OTHER_STEPS: u32 = 3;
-/// The number of journals with logically deleted events that a response names.
-const DELETED_NAMED_MAX: usize = 20;
 
 /// Runs this node's purges.
 pub(crate) struct Worker {
@@ -70,6 +68,9 @@ impl Worker {
     async fn purge(&self) -> Result<PurgeResponse, String> {
         let shards = &self.core.shards;
         self.describe("catching up".to_owned());
+        try_join_all(shards.iter().map(|shard| of_shard(shard, catch_up(shard)))).await?;
+        error_texts::erase(&self.core).await.map_err(|failure| format!("consumer groups: {}", failure.message))?;
+        // Again, so that the entries with those texts are among the ones that leave the log.
         let indexes = try_join_all(shards.iter().map(|shard| of_shard(shard, catch_up(shard)))).await?;
         // Listed now: an upload that is dropped later may be missed by the rewrite.
         let began = self.core.clock.now();
@@ -86,7 +87,8 @@ impl Worker {
         if !erased.map_err(text)? {
             return Err("not enough disk space for a new WAL segment".to_owned());
         }
-        let mut remains = PurgeResponse { quarantined: self.quarantined().await?, ..PurgeResponse::default() };
+        let remains = remains::list(&self.core).await.map_err(|failure| failure.message)?;
+        let mut remains = PurgeResponse { quarantined: self.quarantined().await?, ..remains };
         for (shard, before) in shards.iter().zip(uploads) {
             let now = shard.store().uploads().await.map_err(text)?;
             for entry in &before {
@@ -101,23 +103,7 @@ impl Worker {
                 }
             }
         }
-        self.list_deleted_events(&mut remains).await.map_err(|failure| failure.message)?;
         Ok(remains)
-    }
-
-    async fn list_deleted_events(&self, remains: &mut PurgeResponse) -> Result<(), Failure> {
-        let all = Visible::all_with("");
-        let mut journals = JournalPages::new(&self.core, &all);
-        while let Some((_, page)) = journals.next_page().await? {
-            for journal in page.into_iter().filter(|journal| journal.head.deleted_to > journal.head.removed_to) {
-                remains.journals_with_deleted_events += 1;
-                if remains.deleted_events.len() < DELETED_NAMED_MAX {
-                    let (from, to) = (journal.head.removed_to.to_wire() + 1, journal.head.deleted_to.to_wire());
-                    remains.deleted_events.push(DeletedEvents { persistence_id: journal.persistence_id.into(), from, to });
-                }
-            }
-        }
-        Ok(())
     }
 
     async fn purge_store(&self, shard: &Shard) -> Result<(), String> {

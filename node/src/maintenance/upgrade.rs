@@ -1,0 +1,42 @@
+//! `Cluster.FinishUpgrade`: raises every shard to this release's state machine version.
+
+use cairn_api::v1::{self, Failure};
+use cairn_machine::{Command, FinishUpgrade, PersistenceId, STATE_MACHINE_VERSION};
+use tokio::time::Instant;
+
+use super::catch_up;
+use crate::core::audit::Author;
+use crate::core::{Core, Shard};
+use crate::network::proto::RecordResponse;
+use crate::write::forwarding::Routing;
+
+pub(crate) async fn finish(core: &Core, author: &Author, deadline: Instant) -> Result<v1::ChangeResponse, Failure> {
+    catch_up(core, deadline).await?;
+    let unfinished = core.shards.iter().filter(|shard| !shard.is_upgraded());
+    let commands = Vec::from_iter(unfinished.map(|shard| (shard, command(core, shard))));
+    // One finished shard ends the rollback, so none is finished unless all can be.
+    commands.iter().try_for_each(|(shard, command)| shard.admit_version(command, false))?;
+    let mut steps = Vec::new();
+    for (shard, command) in commands {
+        core.execute::<RecordResponse>(command, Routing::Forward, deadline).await.map_err(|failure| {
+            if steps.is_empty() {
+                failure
+            } else {
+                Failure::unknown(format!("only some shards are finished: {}", failure.message))
+            }
+        })?;
+        steps.push(format!("shard {} now uses state machine version {STATE_MACHINE_VERSION}", shard.id));
+    }
+    if steps.is_empty() {
+        steps.push("the upgrade is already finished".to_owned());
+    } else {
+        author.record(core, "cluster finish-upgrade", "", &format!("state machine version {STATE_MACHINE_VERSION}")).await;
+    }
+    Ok(v1::ChangeResponse { steps })
+}
+
+fn command(core: &Core, shard: &Shard) -> Command {
+    let mut keys = (0_u32..).map(|number| PersistenceId::new(number.to_string()).expect("a number is a valid id"));
+    let key = keys.find(|key| core.shard_of(key).id == shard.id).expect("every shard has a slice");
+    Command::FinishUpgrade(FinishUpgrade { key, version: STATE_MACHINE_VERSION })
+}
