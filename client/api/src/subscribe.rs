@@ -197,7 +197,8 @@ impl SubscribeCursor {
             subscribed.push(v1::SubscribedEvent { persistence_id, event, offset: offsets.split().freeze() });
         }
         self.move_to(shard, reached, is_cut);
-        v1::SubscribeResponse { events: subscribed, write_continues: is_cut, ..self.progress() }
+        let write_goes_on_at = is_cut.then(|| Position(reached.0 + 1).to_wire());
+        v1::SubscribeResponse { events: subscribed, write_continues: is_cut, write_goes_on_at, ..self.progress() }
     }
 
     /// A message without events. It must not be sent while an atomic write is unfinished.

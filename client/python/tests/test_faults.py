@@ -127,9 +127,10 @@ def test_subscription_resumes_with_whole_writes(proxy, proxied, long_journal):
 
 def test_unfinished_write_is_held_back_and_dropped_if_it_was_deleted():
     def add(*events, continues):
-        response = SubscribeResponse(offset=b"end", write_continues=continues)
+        goes_on_at = events[-1][0] + 1 if continues else None
+        response = SubscribeResponse(offset=b"end", write_continues=continues, write_goes_on_at=goes_on_at)
         for number, first in events:
-            stored = StoredEvent(event=Event(sequence_number=number), write_first=first)
+            stored = StoredEvent(event=Event(sequence_number=number), write_first=first, position=number)
             response.events.append(SubscribedEvent(persistence_id="a", event=stored, offset=b"%d" % number))
         page = writes.add(response)
         return page and ([event.sequence_number for event in page], page.offset)
@@ -139,6 +140,8 @@ def test_unfinished_write_is_held_back_and_dropped_if_it_was_deleted():
     assert add((3, 2), continues=True) is None
     assert add((4, 2), (5, 5), continues=True) == ([2, 3, 4], b"4")
     assert add((9, 9), continues=False) == ([9], b"end")
+    assert add((10, 10), continues=True) is None
+    assert add((12, 10), continues=False) == ([12], b"end")
 
 
 def test_snapshot_transfers_start_again(proxy, proxied, name):

@@ -45,10 +45,12 @@ class WholeWrites:
 
     def __init__(self) -> None:
         self._held: list[SubscribedEvent] = []
+        self._continues_at = 0
 
     def add(self, response: SubscribeResponse) -> Page | None:
-        # A write that does not continue was deleted in the meantime.
-        continues = self._held and response.events and _write_of(response.events[0]) == _write_of(self._held[0])
+        # Within one stream, the announced event is missing only if it was deleted, and the held ones with it.
+        continues = self._held and response.events and self._is_announced(response.events[0])
+        self._continues_at = response.write_goes_on_at
         events = [*self._held, *response.events] if continues else list(response.events)
         end, offset = len(events), response.offset
         if response.write_continues:
@@ -61,6 +63,10 @@ class WholeWrites:
             offset = events[end - 1].offset
         decoded = [decode_event(event.persistence_id, event.event) for event in events[:end]]
         return Page(decoded, offset, response.caught_up)
+
+    def _is_announced(self, event: SubscribedEvent) -> bool:
+        # Nodes of release 0.3.0 announce no position.
+        return _write_of(event) == _write_of(self._held[0]) and self._continues_at in (0, event.event.position)
 
 
 def _write_of(event: SubscribedEvent) -> tuple[str, int]:

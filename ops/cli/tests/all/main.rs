@@ -7,6 +7,7 @@ mod support;
 mod acceptance;
 mod auth;
 mod bad_input;
+mod client_scenarios;
 mod commands;
 mod config;
 mod console;
