@@ -334,8 +334,8 @@ impl Builder {
         self
     }
 
-    /// Sets how long one attempt may take before the call is retried, possibly on another node. The default is 5 s, and values
-    /// above one hour are capped.
+    /// Sets how long one attempt may take before the call is retried, possibly on another node. The default is 5 s, and the
+    /// maximum is one hour.
     ///
     /// The timeout includes the time to send the request over a link that it shares with this client's other traffic. Raise it
     /// for large writes, or concurrent snapshots to many shards, on a slow link. Otherwise every attempt times out.
@@ -347,12 +347,12 @@ impl Builder {
     ///   timeout plus 3 s, up to 63 s.
     #[must_use]
     pub fn attempt_timeout(mut self, attempt_timeout: Duration) -> Self {
-        self.attempt_timeout = attempt_timeout.min(ATTEMPT_TIMEOUT_MAX);
+        self.attempt_timeout = attempt_timeout;
         self
     }
 
-    /// Limits the bytes of writes in flight. The default is 64 MiB, and values below 8 MiB are raised to 8 MiB. Each write counts
-    /// as at least 1 KiB.
+    /// Limits the bytes of writes in flight. The default is 64 MiB, and the minimum is 8 MiB. Each write counts as at least
+    /// 1 KiB.
     ///
     /// The link must be able to carry this many bytes within the [deadline](Self::deadline), which is 18 Mbit/s with the
     /// defaults. An admitted write that is still waiting for the link at its deadline fails with [`Error::Unknown`].
@@ -384,8 +384,8 @@ impl Builder {
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`] if there is no endpoint, an endpoint is not `host:port`, a TLS file or the token is invalid, or the [attempt
-    /// timeout](Self::attempt_timeout) is zero.
+    /// [`Error::Invalid`] if there is no endpoint, an endpoint is not `host:port`, a TLS file or the token is invalid, or a time
+    /// or a limit is out of range.
     pub fn build(self) -> Result<Cairn, Error> {
         if self.endpoints.is_empty() {
             return Err(Error::Invalid { message: "no endpoint is configured; at least one host:port is required".to_owned() });
@@ -393,9 +393,12 @@ impl Builder {
         self.endpoints.iter().try_for_each(|endpoint| check_address("endpoint", endpoint))?;
         let token = self.token.open(self.tls.is_some())?;
         check_size("bytes of a reason", self.reason.as_ref().map_or(0, String::len), cairn_api::REASON_BYTES_MAX)?;
-        if self.attempt_timeout.is_zero() {
-            return Err(Error::Invalid { message: "attempt_timeout: must be above zero".to_owned() });
-        }
+        let check =
+            |is_in_range: bool, rule: &str| is_in_range.then_some(()).ok_or_else(|| Error::Invalid { message: rule.to_owned() });
+        check(!self.deadline.is_zero(), "deadline: must be above zero")?;
+        check(!self.attempt_timeout.is_zero(), "attempt_timeout: must be above zero")?;
+        check(self.attempt_timeout <= ATTEMPT_TIMEOUT_MAX, "attempt_timeout: must be at most one hour")?;
+        check(self.in_flight_bytes_max >= IN_FLIGHT_BYTES_MAX_FLOOR, "in_flight_bytes_max: must be at least 8 MiB")?;
         let connector = match self.tls {
             Some(tls) => tls.wrap(self.connector)?,
             None => self.connector,
@@ -404,7 +407,7 @@ impl Builder {
         let seed = self.seed.unwrap_or_else(|| rand::make_rng::<StdRng>().next_u64());
         let router = Router::new(self.endpoints, connector, self.attempt_timeout, seed, self.may_members_change)
             .with_headers(token, self.reason.as_deref());
-        let admission = Admission::new(self.in_flight_bytes_max.max(IN_FLIGHT_BYTES_MAX_FLOOR));
+        let admission = Admission::new(self.in_flight_bytes_max);
         Ok(Cairn { client: Client::new(router, admission, self.deadline) })
     }
 

@@ -14,20 +14,23 @@ pub struct Backoff {
     pub first: Duration,
     /// The maximum delay, before jitter is added.
     pub longest: Duration,
-    /// The maximum random fraction of the delay to add, from 0 to 1. Larger values are treated as 1; negative values and NaN as
-    /// 0.
+    /// The maximum random fraction of the delay to add, from 0 to 1.
     pub jitter: f64,
 }
 
 impl Backoff {
+    /// Panics if a setting is out of range.
+    pub(crate) fn check(&self) {
+        assert!((0.0..=1.0).contains(&self.jitter), "the jitter of a backoff must be from 0 to 1");
+    }
+
     /// Returns the delay before a retry, given the number of earlier retries and a uniformly distributed `random` value. The
     /// delay is at least 1 ms.
     pub(crate) fn delay(&self, retries_before: u32, random: u64) -> Duration {
         let doubled = self.first.saturating_mul(2_u32.saturating_pow(retries_before));
         // An `f64` has 53 bits of precision.
         let fraction = (random >> 11) as f64 / (1_u64 << 53) as f64;
-        let jitter = if self.jitter > 0.0 { self.jitter.min(1.0) } else { 0.0 };
-        let seconds = doubled.min(self.longest).as_secs_f64() * (1.0 + jitter * fraction);
+        let seconds = doubled.min(self.longest).as_secs_f64() * (1.0 + self.jitter * fraction);
         Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX).max(DELAY_MIN)
     }
 }
@@ -53,8 +56,8 @@ mod tests {
     }
 
     #[test]
-    fn out_of_range_jitter_is_clamped() {
-        let delay_ms = |jitter| Backoff { jitter, ..BACKOFF }.delay(0, 1 << 63).as_millis();
-        assert_eq!([f64::NAN, -1.0, f64::INFINITY].map(delay_ms), [100, 100, 150]);
+    fn out_of_range_jitter_is_refused() {
+        let is_refused = |jitter| std::panic::catch_unwind(|| Backoff { jitter, ..BACKOFF }.check()).is_err();
+        assert_eq!([f64::NAN, -0.1, 0.0, 1.0, 20.0].map(is_refused), [true, true, false, false, true]);
     }
 }

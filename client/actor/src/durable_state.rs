@@ -9,8 +9,10 @@
 //!
 //! - A revision number is the sequence number of its event. A deletion is also a revision, so no number is reused.
 //! - A revision is removed only after a later one is stored. Revisions left behind by a failure are removed with the next change.
-//! - A journal whose last event is not a revision, or has been deleted, is never read as a state, and no events are added to it
-//!   or removed. An actor detects this only after it has claimed the journal.
+//! - An erased state, whose events are all permanently deleted and which has no snapshot, is like a deleted one: it has no value,
+//!   and the next change continues its revisions.
+//! - Any other journal whose last event is not a revision, or has been deleted, is never read as a state, and no events are added
+//!   to it or removed. An actor detects this only after it has claimed the journal.
 
 mod behavior;
 mod format;

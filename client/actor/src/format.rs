@@ -44,10 +44,11 @@ impl FormatError {
         Self { message: sanitize_for_log(message), serializer_id, manifest }
     }
 
-    /// A durable state always keeps its last revision, even a deletion. A journal without any may belong to an actor with
-    /// snapshots.
+    /// For a journal without a last event that is not [erased](crate::store::is_erased).
     pub(crate) fn of_emptied_journal() -> Self {
-        Self::under(0, String::new(), "all events of the journal are deleted, so it holds no durable state")
+        let message = "all events of the journal are deleted, but it is not erased: restore them with `cairn journal undelete`, or \
+                       delete them permanently and delete its snapshots";
+        Self::under(0, String::new(), message)
     }
 }
 

@@ -148,6 +148,7 @@ impl Default for Supervision {
 impl WriteRetry {
     pub(crate) fn checked(self) -> Self {
         assert!(!self.time.is_zero(), "the write retry time must not be zero: it includes the first attempt");
+        self.backoff.check();
         self
     }
 }
@@ -282,13 +283,17 @@ impl<B: Behavior> ActorKind<B> {
     }
 
     /// Sets the mailbox capacity: the number of commands that can be queued, including while the actor recovers or persists.
-    /// Defaults to 4096. The minimum is 1.
+    /// Defaults to 4096.
     ///
     /// When the mailbox is full, senders wait by default, and [`try_tell`](crate::actor_ref::ActorRef::try_tell) fails.
     ///
     /// Akka: `stash-capacity`, `withStashCapacity`, `stashCapacity`, `mailbox-capacity`
+    ///
+    /// # Panics
+    /// If `commands` is 0.
     #[must_use]
     pub fn mailbox_room(self, commands: usize) -> Self {
+        assert!(commands > 0, "mailbox_room must be at least 1");
         self.with(|shared| shared.mailbox.capacity = commands)
     }
 
@@ -316,7 +321,7 @@ impl<B: Behavior> ActorKind<B> {
     /// Sets how a write with an unknown outcome is retried. By default it is retried for 120 s.
     ///
     /// # Panics
-    /// If `write_retry.time` is zero. It includes the first attempt.
+    /// If `write_retry.time`, which includes the first attempt, is zero, or the backoff's jitter is not from 0 to 1.
     #[must_use]
     pub fn write_retry(self, write_retry: WriteRetry) -> Self {
         self.with(|shared| shared.write_retry = write_retry.checked())
@@ -325,8 +330,12 @@ impl<B: Behavior> ActorKind<B> {
     /// Sets the restart policy for actors that fail.
     ///
     /// Akka: `onPersistFailure(backoffStrategy)`, `Behaviors.supervise`
+    ///
+    /// # Panics
+    /// If the backoff's jitter is not from 0 to 1.
     #[must_use]
     pub fn supervision(self, supervision: Supervision) -> Self {
+        supervision.backoff.check();
         self.with(|shared| shared.supervision = supervision)
     }
 

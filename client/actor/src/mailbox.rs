@@ -178,7 +178,7 @@ impl<C> Mailbox<C> {
         Self {
             persistence_id,
             state: Mutex::new(state),
-            capacity: Semaphore::new(bound.capacity.clamp(1, Semaphore::MAX_PERMITS)),
+            capacity: Semaphore::new(bound.capacity.min(Semaphore::MAX_PERMITS)),
             refuses_when_full: bound.refuses_when_full,
             has_unconfirmed: AtomicBool::new(false),
             changed: Notify::new(),

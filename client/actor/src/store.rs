@@ -58,6 +58,12 @@ pub(crate) async fn retry_if_gone<T, Read: Future<Output = Result<T, Error>>>(re
     read().await
 }
 
+/// Whether nothing is left of a journal that ends at `highest`. Logically deleted events can come back, and a snapshot shows that
+/// the journal belongs to an event-sourced actor, so neither counts as erased.
+pub(crate) async fn is_erased(store: &dyn Store, persistence_id: &PersistenceId, highest: SequenceNumber) -> Result<bool, Error> {
+    Ok(store.removed_to(persistence_id).await? >= highest && store.load(persistence_id, Criteria::LATEST).await?.is_none())
+}
+
 /// An incarnation's ownership of a journal. Saves and deletions made under a claim are fenced by any later claim.
 ///
 /// Akka: the `writerUuid` of an incarnation, which here is enforced
@@ -184,6 +190,13 @@ pub trait JournalStore: Send + Sync + 'static {
     ///
     /// Akka: `asyncReadHighestSequenceNr`, `ReadHighestSequenceNrAsync`
     fn highest(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber>;
+
+    /// Returns the sequence number up to which the journal's events are permanently deleted. A store that wraps another should
+    /// delegate to it. The default is 0, with which an erased [durable state](crate::durable_state) cannot be used again.
+    fn removed_to(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber> {
+        let _ = persistence_id;
+        Box::pin(async { Ok(SequenceNumber(0)) })
+    }
 
     /// Deletes the events up to and including `to`. [`SequenceNumber::MAX`] means all events stored now.
     ///

@@ -178,13 +178,17 @@ impl Builder {
         self
     }
 
-    /// Sets the maximum number of concurrent recoveries. Defaults to 50. The minimum is 1.
+    /// Sets the maximum number of concurrent recoveries. Defaults to 50.
     ///
     /// Views count too, until their first update has completed. They use at most half of the permits, rounded up.
     ///
     /// Akka: `max-concurrent-recoveries`
+    ///
+    /// # Panics
+    /// If `recoveries` is 0.
     #[must_use]
     pub fn recoveries_max(mut self, recoveries: usize) -> Self {
+        assert!(recoveries > 0, "recoveries_max must be at least 1");
         self.recoveries_max = recoveries;
         self
     }
@@ -194,7 +198,7 @@ impl Builder {
     pub fn build(self) -> ActorSystem {
         // OS randomness is the production default. Callers that need reproducibility supply a seed.
         let random = self.seed.map_or_else(rand::make_rng, |seed| StdRng::seed_from_u64(seed ^ ACTOR_SEED));
-        let recoveries_max = self.recoveries_max.clamp(1, Semaphore::MAX_PERMITS);
+        let recoveries_max = self.recoveries_max.min(Semaphore::MAX_PERMITS);
         let shared = Shared {
             store: self.store,
             recoveries: Arc::new(Semaphore::new(recoveries_max)),

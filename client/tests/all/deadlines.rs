@@ -239,7 +239,7 @@ async fn without_a_leader_linearizable_reads_fail_and_local_reads_succeed() {
 #[tokio::test(start_paused = true)]
 async fn zero_and_maximum_deadlines_are_supported() {
     let cluster = MemoryCairn::new();
-    let cairn = cluster.builder().attempt_timeout(Duration::MAX).build().unwrap();
+    let cairn = cluster.builder().attempt_timeout(Duration::from_hours(1)).build().unwrap();
     let endless = cairn.with_deadline(Duration::MAX);
     let mut patient = endless.journal("patient").unwrap().claim().await.unwrap();
     patient.append("0").await.unwrap();
@@ -256,9 +256,17 @@ async fn zero_and_maximum_deadlines_are_supported() {
 }
 
 #[tokio::test]
-async fn zero_attempt_timeout_is_rejected() {
-    let error = MemoryCairn::new().builder().attempt_timeout(Duration::ZERO).build().unwrap_err();
-    assert!(matches!(&error, Error::Invalid { message } if message.starts_with("attempt_timeout")), "{error}");
+async fn settings_out_of_range_are_rejected() {
+    let cluster = MemoryCairn::new();
+    for (builder, setting) in [
+        (cluster.builder().deadline(Duration::ZERO), "deadline"),
+        (cluster.builder().attempt_timeout(Duration::ZERO), "attempt_timeout"),
+        (cluster.builder().attempt_timeout(Duration::from_hours(2)), "attempt_timeout"),
+        (cluster.builder().in_flight_bytes_max(64), "in_flight_bytes_max"),
+    ] {
+        let error = builder.build().unwrap_err();
+        assert!(matches!(&error, Error::Invalid { message } if message.starts_with(setting)), "{error}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

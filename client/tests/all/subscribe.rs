@@ -113,6 +113,8 @@ async fn unusable_offsets_and_filters_are_invalid() {
     }
     let empty = MemoryCairn::new().client();
     for request in [empty.subscribe().after(offset), empty.subscribe().tag(""), empty.subscribe().slices(0, 1_024)] {
-        assert!(matches!(request.start().next().await, Err(Error::Invalid { .. })));
+        let mut subscription = request.current().start();
+        assert!(matches!(subscription.next().await, Err(Error::Invalid { .. })));
+        assert!(matches!(subscription.next().await, Err(Error::Invalid { .. })), "a failed stream must not look complete");
     }
 }

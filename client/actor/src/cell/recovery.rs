@@ -20,7 +20,7 @@ use crate::recovery::{Recovery, RecoveryFailure};
 use crate::retention::RetentionCycle;
 use crate::signal::SnapshotError;
 use crate::snapshot_loader::{Found, Newest, Search, TimeLimit, UnusableSnapshots};
-use crate::store::{Claim, Events, RecoverRequest, Recovered, Store, count_for_store};
+use crate::store::{Claim, Events, RecoverRequest, Recovered, Store, count_for_store, is_erased};
 use crate::system::ActorSystem;
 
 /// The maximum number of gap warnings per recovery. A foreign writer may leave any number of gaps.
@@ -123,6 +123,12 @@ pub(super) async fn recover<B: Behavior>(
     let mut state = state.unwrap_or_else(|| behavior.empty_state());
     if recovery.replays() {
         replay.run(&mut events, idle, &mut state, behavior, context).await?;
+    }
+    if !settings.history.is_kept() && replay.last < highest {
+        let erased = TimeLimit::of(idle).run(is_erased(&**system.store(), &persistence_id, highest));
+        if replay.count > 0 || !erased.await.map_err(RecoveryFailure::TimedOut)?? {
+            return Err(RecoveryFailure::Format { number: highest, error: FormatError::of_emptied_journal() });
+        }
     }
     replay.check_end(recovery)?;
     if let Some(requested) = requested.filter(|_| replay.lacks_first && settings.snapshots.is_none()) {
@@ -269,9 +275,6 @@ impl<B: Behavior> Replay<'_, B> {
     /// Checks that a replay that replaces a snapshot returned at least one event and reached the snapshot's number, unless bounds
     /// prevented it.
     fn check_end(&mut self, recovery: Recovery) -> Result<(), RecoveryFailure> {
-        if !self.kind.shared().history.is_kept() && self.last < self.highest {
-            return Err(RecoveryFailure::Format { number: self.highest, error: FormatError::of_emptied_journal() });
-        }
         if recovery.replays() && self.count < recovery.max {
             self.check_missing(self.last.0 + 1..)?;
             let end = self.highest.min(recovery.to);

@@ -150,6 +150,10 @@ impl<S: JournalStore> JournalStore for GuardedStore<S> {
         Box::pin(self.journal(persistence_id).call(Access::Read, self.store.highest(persistence_id)))
     }
 
+    fn removed_to(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber> {
+        Box::pin(self.journal(persistence_id).call(Access::Read, self.store.removed_to(persistence_id)))
+    }
+
     fn delete_to(
         &self,
         persistence_id: &PersistenceId,

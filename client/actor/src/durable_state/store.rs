@@ -13,7 +13,7 @@ use super::{Change, Revision, StateFormat};
 use crate::behavior::PersistOutcome;
 use crate::format::FormatError;
 use crate::kind::WriteRetry;
-use crate::store::{RACE_ATTEMPTS_MAX, retry_if_gone};
+use crate::store::{RACE_ATTEMPTS_MAX, is_erased, retry_if_gone};
 use crate::system::ActorSystem;
 use crate::write_retry::{WriteFailure, write_until_known};
 
@@ -39,7 +39,7 @@ pub struct DurableStates<S> {
 /// Akka: `GetObjectResult`, `GetObjectResult.value`, `GetObjectResult.revision`
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revised<S> {
-    /// The value, or `None` if the state was never stored or was deleted.
+    /// The value, or `None` if the state was never stored, or was deleted or erased.
     pub value: Option<S>,
     /// The revision of the last change, which may be a deletion.
     pub revision: Revision,
@@ -90,7 +90,7 @@ impl<S: 'static> DurableStates<S> {
     /// Sets how a change with an unknown outcome is retried. The default is the same as for actors.
     ///
     /// # Panics
-    /// If `write_retry.time` is zero. It includes the first attempt.
+    /// If `write_retry.time`, which includes the first attempt, is zero, or the backoff's jitter is not from 0 to 1.
     #[must_use]
     pub fn write_retry(self, write_retry: WriteRetry) -> Self {
         Self { write_retry: write_retry.checked(), ..self }
@@ -172,11 +172,20 @@ impl<S: 'static> DurableStates<S> {
         let read = || retry_if_gone(|| self.last_event(persistence_id));
         let stored = match read().await? {
             Some(stored) => stored,
-            None if self.system.store().highest(persistence_id).await?.0 == 0 => {
-                return Ok(Revised { value: None, revision: Revision(0) });
+            None => {
+                let highest = self.system.store().highest(persistence_id).await?;
+                if highest.0 == 0 {
+                    return Ok(Revised { value: None, revision: Revision(0) });
+                }
+                // A revision may have been stored since the replay.
+                match read().await? {
+                    Some(stored) => stored,
+                    None if is_erased(&**self.system.store(), persistence_id, highest).await? => {
+                        return Ok(Revised { value: None, revision: highest.into() });
+                    }
+                    None => return Err(FormatError::of_emptied_journal().into()),
+                }
             }
-            // The first revision may have been stored since the replay.
-            None => read().await?.ok_or_else(FormatError::of_emptied_journal)?,
         };
         Ok(Revised { revision: stored.event.sequence_number.into(), value: change_of(&stored)?.into_value().cloned() })
     }

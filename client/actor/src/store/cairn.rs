@@ -71,6 +71,11 @@ impl JournalStore for Cairn {
         Box::pin(async move { Ok(journal.highest().await?.highest) })
     }
 
+    fn removed_to(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber> {
+        let journal = self.journal_of(persistence_id.clone());
+        Box::pin(async move { Ok(journal.highest_acknowledged().await?.removed_to) })
+    }
+
     fn delete_to(
         &self,
         persistence_id: &PersistenceId,

@@ -36,6 +36,10 @@ impl<S: JournalStore + ?Sized> JournalStore for Arc<S> {
         (**self).highest(persistence_id)
     }
 
+    fn removed_to(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber> {
+        (**self).removed_to(persistence_id)
+    }
+
     fn delete_to(
         &self,
         persistence_id: &PersistenceId,

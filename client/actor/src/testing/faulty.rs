@@ -321,6 +321,10 @@ impl<S: JournalStore> JournalStore for FaultyStore<S> {
         self.call(Call::Highest, persistence_id, move |name| self.inner.highest(name))
     }
 
+    fn removed_to(&self, persistence_id: &PersistenceId) -> Answer<'_, SequenceNumber> {
+        self.call(Call::Highest, persistence_id, move |name| self.inner.removed_to(name))
+    }
+
     fn delete_to(
         &self,
         persistence_id: &PersistenceId,

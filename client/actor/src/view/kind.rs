@@ -197,11 +197,15 @@ impl<V: View> ViewKind<V> {
         self.with(|shared| shared.update_idle = update_idle)
     }
 
-    /// Sets the mailbox capacity. Defaults to 4096. The minimum is 1.
+    /// Sets the mailbox capacity. Defaults to 4096.
     ///
     /// Akka: `mailbox-capacity`
+    ///
+    /// # Panics
+    /// If `messages` is 0.
     #[must_use]
     pub fn mailbox_room(self, messages: usize) -> Self {
+        assert!(messages > 0, "mailbox_room must be at least 1");
         self.with(|shared| shared.mailbox_room = messages)
     }
 
@@ -217,8 +221,12 @@ impl<V: View> ViewKind<V> {
     /// unless restarts are disabled.
     ///
     /// Akka: `SupervisorStrategy`
+    ///
+    /// # Panics
+    /// If the backoff's jitter is not from 0 to 1.
     #[must_use]
     pub fn supervision(self, supervision: Supervision) -> Self {
+        supervision.backoff.check();
         self.with(|shared| shared.supervision = supervision)
     }
 

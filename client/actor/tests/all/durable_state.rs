@@ -13,7 +13,7 @@ use cairn_actor::recovery::RecoveryFailure;
 use cairn_actor::testing::faulty::{Call, Fault, FaultyStore};
 use cairn_actor::{ActorKind, ActorRef, ActorSystem, AskError, Context, Effect, Recovery, ReplyTo, StopReason, Supervision};
 use cairn_client::memory::MemoryCairn;
-use cairn_client::{Cairn, Deletion, Error, NewEvent, PersistenceId, SequenceNumber};
+use cairn_client::{Cairn, Deletion, Error, NewEvent, NewSnapshot, PersistenceId, SequenceNumber};
 use futures::TryStreamExt;
 use tokio::time::{Instant, sleep};
 
@@ -327,6 +327,34 @@ async fn logically_deleted_journal_is_not_a_deleted_state_and_keeps_its_events()
     fixture.append_events(fixture.id.as_str()).await;
     fixture.cairn.journal_of(fixture.id.clone()).delete_to(SequenceNumber::MAX, Deletion::Logical).await.unwrap();
     assert_two_events_are_refused(&fixture, "all events of the journal are deleted").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn erased_state_is_empty_and_continues_its_revisions() {
+    let fixture = Fixture::new();
+    let journal = fixture.cairn.journal_of(fixture.id.clone());
+    fixture.upsert(1, "a").await.unwrap();
+    journal.delete_to(SequenceNumber::MAX, Deletion::Permanent).await.unwrap();
+    fixture.assert_is(None, 1).await;
+    fixture.upsert(2, "b").await.unwrap();
+
+    journal.delete_to(SequenceNumber::MAX, Deletion::Permanent).await.unwrap();
+    let actor = fixture.spawn(&fixture.kind()).await;
+    assert_eq!(fixture.notes.all(), ["'' at 2"]);
+    assert_eq!(change(&actor, updated("c")).await.unwrap(), "c");
+    fixture.assert_is(Some("c"), 3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn journal_with_only_a_snapshot_is_not_an_erased_state() {
+    let fixture = Fixture::new();
+    fixture.append_events(fixture.id.as_str()).await;
+    let journal = fixture.cairn.journal_of(fixture.id.clone());
+    journal.save_snapshot(NewSnapshot::default()).await.unwrap();
+    journal.delete_to(SequenceNumber::MAX, Deletion::Permanent).await.unwrap();
+    fixture.spawn(&fixture.kind()).await;
+    let refusals = [fixture.notes.all().remove(0), fixture.upsert(3, "c").await.unwrap_err().to_string()];
+    assert!(refusals.iter().all(|refusal| refusal.contains("it is not erased")), "{refusals:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -37,7 +37,9 @@ pub async fn connect_with_log_filter(logged: &str, options: &GlobalOptions) -> a
 /// # Errors
 /// See [`connect`].
 pub async fn connect_for_upload(options: &GlobalOptions) -> anyhow::Result<Cairn> {
-    connect_with(options.credentials.builder()?.attempt_timeout(options.part_of_deadline(ATTEMPT_DIVISOR)), "", options).await
+    // The client allows an attempt one hour at most.
+    let attempt_timeout = options.part_of_deadline(ATTEMPT_DIVISOR).min(Duration::from_hours(1));
+    connect_with(options.credentials.builder()?.attempt_timeout(attempt_timeout), "", options).await
 }
 
 async fn connect_with(builder: Builder, more_filter: &str, options: &GlobalOptions) -> anyhow::Result<Cairn> {
