@@ -142,36 +142,53 @@ public final class CairnClient implements AutoCloseable {
   /** Reads a journal's highest sequence number, which is 0 if it was never written. */
   public CompletionStage<HighestResponse> highest(String persistenceId) {
     HighestRequest request = HighestRequest.newBuilder().setPersistenceId(persistenceId).build();
-    return pipelined(
-        "read of", persistenceId, Request.newBuilder().setHighest(request), Response::getHighest);
+    Request.Builder read = Request.newBuilder().setHighest(request);
+    return pipelined(System.nanoTime(), "read of", persistenceId, read, Response::getHighest);
   }
 
   /**
    * Deletes events up to and including {@code to}, and frees their space if {@code permanent} is
-   * set. Pass a number that the journal has reached, or a retry could delete events that are
-   * written in the meantime.
+   * set. A retry spares the events that are written or undeleted in the meantime.
    */
   public CompletionStage<DeleteToResponse> deleteTo(
       String persistenceId, long to, boolean permanent) {
-    DeleteToRequest request =
+    long started = System.nanoTime();
+    return highest(persistenceId)
+        .thenCompose(known -> deleteTo(started, persistenceId, to, permanent, known));
+  }
+
+  /** Deletes events of the journal as it was when {@link #highest} returned {@code known}. */
+  public CompletionStage<DeleteToResponse> deleteTo(
+      String persistenceId, long to, boolean permanent, HighestResponse known) {
+    return deleteTo(System.nanoTime(), persistenceId, to, permanent, known);
+  }
+
+  private CompletionStage<DeleteToResponse> deleteTo(
+      long started, String persistenceId, long to, boolean permanent, HighestResponse known) {
+    DeleteToRequest.Builder request =
         DeleteToRequest.newBuilder()
             .setPersistenceId(persistenceId)
-            .setTo(to)
-            .setPermanent(permanent)
-            .build();
-    return pipelined(
-        "deletion in",
-        persistenceId,
-        Request.newBuilder().setDeleteTo(request),
-        Response::getDeleteTo);
+            .setTo(Math.min(to, known.getHighest()))
+            .setPermanent(permanent);
+    if (known.hasRevisions()) {
+      request.setRevisions(known.getRevisions());
+    }
+    Request.Builder delete = Request.newBuilder().setDeleteTo(request);
+    return pipelined(started, "deletion in", persistenceId, delete, Response::getDeleteTo);
   }
 
   /**
    * Reads up to {@code limit} events in an inclusive range, as of the first response. Fails with
    * GONE instead of skipping events that are deleted meanwhile.
+   *
+   * @throws IllegalArgumentException if the persistence id is invalid or the limit is negative
    */
   public Cursor<ReadResponse> read(String persistenceId, long from, long to, long limit) {
     Limits.checkPersistenceId(persistenceId);
+    if (limit < 0) {
+      throw new IllegalArgumentException(
+          "the limit of a read is " + limit + "; pass Long.MAX_VALUE to read all events");
+    }
     return new ResumingCursor<>(
         scheduler,
         describe("read of", persistenceId),
@@ -181,6 +198,11 @@ public final class CairnClient implements AutoCloseable {
 
   /** Reads a journal's newest event, unless it has none or that is deleted. */
   public CompletionStage<Optional<StoredEvent>> readLast(String persistenceId) {
+    return readEnd(persistenceId).thenApply(end -> end.getEventsList().stream().findFirst());
+  }
+
+  /** Like {@link #readLast}, but also returns the state of the journal at that moment. */
+  public CompletionStage<ReadResponse> readEnd(String persistenceId) {
     ReadRequest request =
         ReadRequest.newBuilder()
             .setPersistenceId(persistenceId)
@@ -195,14 +217,17 @@ public final class CairnClient implements AutoCloseable {
                 attempt,
                 StreamsGrpc.getReadMethod(),
                 request,
-                responses ->
-                    attempt.succeed(
-                        responses.stream()
-                            .flatMap(response -> response.getEventsList().stream())
-                            .findFirst())));
+                responses -> {
+                  ReadResponse.Builder all = ReadResponse.newBuilder();
+                  responses.forEach(all::mergeFrom);
+                  attempt.succeed(all.build());
+                }));
   }
 
-  /** Streams a journal's events from a sequence number, and then new ones as they are written. */
+  /**
+   * Streams a journal's events from a sequence number, and then new ones as they are written. A
+   * response has only whole atomic writes, and may have none.
+   */
   public Cursor<FollowResponse> follow(String persistenceId, long from) {
     Limits.checkPersistenceId(persistenceId);
     return new ResumingCursor<>(
@@ -213,8 +238,8 @@ public final class CairnClient implements AutoCloseable {
   }
 
   /**
-   * Streams the matching events of all journals. A current stream that resumes may include newer
-   * events.
+   * Streams the matching events of all journals. A response has only whole atomic writes, and may
+   * have none. A current stream that resumes may include newer events.
    */
   public Cursor<SubscribeResponse> subscribe(SubscribeRequest request) {
     return new ResumingCursor<>(
@@ -304,11 +329,17 @@ public final class CairnClient implements AutoCloseable {
       String persistenceId, SnapshotCriteria criteria) {
     DeleteSnapshotsRequest.Builder request =
         DeleteSnapshotsRequest.newBuilder().setPersistenceId(persistenceId).setCriteria(criteria);
+    long started = System.nanoTime();
     return highest(persistenceId)
         .thenApply(known ->
             Request.newBuilder().setDeleteSnapshots(request.setSavesRead(known.getSaves())))
         .thenCompose(delete ->
-            pipelined("snapshot deletion of", persistenceId, delete, Response::getDeleteSnapshots));
+            pipelined(
+                started,
+                "snapshot deletion of",
+                persistenceId,
+                delete,
+                Response::getDeleteSnapshots));
   }
 
   /** Closes the connections and fails the calls in progress. Does not wait. */
@@ -318,8 +349,13 @@ public final class CairnClient implements AutoCloseable {
   }
 
   private <T> CompletionStage<T> pipelined(
-      String action, String persistenceId, Request.Builder request, Function<Response, T> result) {
+      long started,
+      String action,
+      String persistenceId,
+      Request.Builder request,
+      Function<Response, T> result) {
     return call(
+        started,
         action,
         persistenceId,
         attempt ->
@@ -331,12 +367,17 @@ public final class CairnClient implements AutoCloseable {
 
   private <T> CompletionStage<T> call(
       String action, String persistenceId, Consumer<Attempt<T>> body) {
+    return call(System.nanoTime(), action, persistenceId, body);
+  }
+
+  private <T> CompletionStage<T> call(
+      long started, String action, String persistenceId, Consumer<Attempt<T>> body) {
     try {
       Limits.checkPersistenceId(persistenceId);
     } catch (IllegalArgumentException invalid) {
       return notSent(Reason.REASON_INVALID, invalid.getMessage());
     }
-    return scheduler.run(() -> describe(action, persistenceId), body);
+    return scheduler.run(started, () -> describe(action, persistenceId), body);
   }
 
   private static String describe(String action, String persistenceId) {

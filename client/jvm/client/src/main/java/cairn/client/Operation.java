@@ -26,7 +26,7 @@ final class Operation<T> {
   private final Scheduler scheduler;
   private final Supplier<String> description;
   private final Consumer<Attempt<T>> body;
-  private final long started = System.nanoTime();
+  private final long started;
 
   private Try latest;
   private long attemptNanos;
@@ -36,7 +36,9 @@ final class Operation<T> {
   private boolean mayBeApplied;
   private boolean finished;
 
-  Operation(Scheduler scheduler, Supplier<String> description, Consumer<Attempt<T>> body) {
+  Operation(
+      Scheduler scheduler, long started, Supplier<String> description, Consumer<Attempt<T>> body) {
+    this.started = started;
     this.scheduler = scheduler;
     this.description = description;
     this.body = body;

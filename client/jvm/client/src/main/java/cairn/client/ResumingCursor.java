@@ -1,12 +1,12 @@
 package cairn.client;
 
-import cairn.api.v1.Failure;
 import cairn.api.v1.Reason;
 import cairn.shaded.io.grpc.ClientCall;
 import cairn.shaded.io.grpc.Metadata;
 import cairn.shaded.io.grpc.Status;
 import java.time.Duration;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 
 /**
@@ -23,6 +23,11 @@ final class ResumingCursor<Q, R> implements Cursor<R> {
   private Attempt<Optional<R>> waiting;
   private boolean finished;
 
+  /** The latest operation, and the copy of it that the caller has. The lock guards both. */
+  private CompletableFuture<Optional<R>> pulled;
+
+  private CompletableFuture<Optional<R>> offered;
+
   /**
    * {@code silenceMax} is how long an open stream may wait for a response, in addition to the usual
    * timeout.
@@ -36,8 +41,28 @@ final class ResumingCursor<Q, R> implements Cursor<R> {
   }
 
   @Override
-  public CompletionStage<Optional<R>> next() {
-    return scheduler.run(() -> description, this::pull);
+  public synchronized CompletionStage<Optional<R>> next() {
+    if (!isAbandoned()) {
+      pulled = scheduler.run(() -> description, this::pull);
+    }
+    CompletableFuture<Optional<R>> copy = new CompletableFuture<>();
+    offered = copy;
+    pulled.whenComplete((response, error) -> {
+      if (error == null) {
+        copy.complete(response);
+      } else {
+        copy.completeExceptionally(error);
+      }
+    });
+    return copy;
+  }
+
+  /** Whether the caller ended the last stage itself, as by a timeout, and lacks its response. */
+  private boolean isAbandoned() {
+    return offered != null
+        && offered.isDone()
+        && !pulled.isCompletedExceptionally()
+        && (offered.isCompletedExceptionally() || offered.join() != pulled.getNow(null));
   }
 
   @Override
@@ -117,16 +142,16 @@ final class ResumingCursor<Q, R> implements Cursor<R> {
       if (stream != this) {
         return;
       }
-      Optional<Failure> failure = progress.advance(response);
-      if (failure.isPresent()) {
-        waiting.fail(failure.get());
-      } else {
-        // The node ends a complete stream itself. Cancelling it would reset the HTTP/2 stream.
-        finished = progress.isComplete(false);
-        waiting.succeed(Optional.of(response));
-        if (finished) {
-          stream = null;
-          call.request(Integer.MAX_VALUE);
+      switch (progress.advance(response)) {
+        case Resumption.Fail<R>(var failure) -> waiting.fail(failure);
+        case Resumption.Deliver<R>(var delivered) -> {
+          // The node ends a complete stream itself. Cancelling it would reset the HTTP/2 stream.
+          finished = progress.isComplete(false);
+          waiting.succeed(Optional.of(delivered));
+          if (finished) {
+            stream = null;
+            call.request(Integer.MAX_VALUE);
+          }
         }
       }
     }

@@ -16,12 +16,19 @@ interface Resumption<Q, R> {
     return Optional.empty();
   }
 
-  /** Records a response. Returns a failure if the response does not continue the earlier ones. */
-  Optional<Failure> advance(R response);
+  /** Records a response, and says what the caller gets for it. */
+  Step<R> advance(R response);
 
   /**
    * Whether everything has been delivered. {@code endedNormally} says that the stream ended with
    * status OK.
    */
   boolean isComplete(boolean endedNormally);
+
+  sealed interface Step<R> {}
+
+  record Deliver<R>(R response) implements Step<R> {}
+
+  /** The response does not continue the earlier ones. A retry opens a new stream. */
+  record Fail<R>(Failure failure) implements Step<R> {}
 }

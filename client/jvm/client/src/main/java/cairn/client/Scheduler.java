@@ -46,7 +46,14 @@ final class Scheduler {
 
   /** Runs {@code body} once per attempt. Any thread may call this. */
   <T> CompletableFuture<T> run(Supplier<String> description, Consumer<Attempt<T>> body) {
-    Operation<T> operation = new Operation<>(this, description, attempt -> pinned(attempt, body));
+    return run(System.nanoTime(), description, body);
+  }
+
+  /** For a step of a call that began at {@code started}, and whose steps share one timeout. */
+  <T> CompletableFuture<T> run(
+      long started, Supplier<String> description, Consumer<Attempt<T>> body) {
+    Operation<T> operation =
+        new Operation<>(this, started, description, attempt -> pinned(attempt, body));
     try {
       loop.execute(() -> start(operation));
     } catch (RejectedExecutionException _) {

@@ -30,6 +30,7 @@ import java.io.IOException;
 import java.time.Duration;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterEach;
@@ -206,6 +207,32 @@ class RetryTest {
         List.of(2L, 2L, 9L),
         List.of(
             resumed.getSequenceNumberMin(), resumed.getSequenceNumberMax(), resumed.getLimit()));
+  }
+
+  @Test
+  void responseOfACancelledStageGoesToTheNextCall() {
+    CompletableFuture<Void> cancelled = new CompletableFuture<>();
+    node.onRead =
+        n -> {
+          cancelled.join();
+          return page(2, 0, 1 + n);
+        };
+    Cursor<ReadResponse> cursor = client.read("a", 1, 2, 10);
+    cursor.next().toCompletableFuture().cancel(false);
+    cancelled.complete(null);
+    Eventually.holds("the read has started", () -> !node.reads.isEmpty());
+    assertEquals(Optional.of(page(2, 0, 1)), await(cursor.next()));
+    assertEquals(Optional.of(page(2, 0, 2)), await(cursor.next()));
+  }
+
+  @Test
+  void resumedReadFailsOnAShorterHistory() {
+    node.onRead = n -> n == 0 ? page(3, 0, 1) : page(2, 0, 2);
+    Cursor<ReadResponse> cursor = client.read("a", 1, 3, 10);
+    await(cursor.next());
+    assertEquals(
+        Reason.REASON_DAMAGED,
+        assertInstanceOf(CairnException.class, awaitFailure(cursor.next())).reason());
   }
 
   @Test

@@ -84,7 +84,8 @@ public final class TestCluster implements AutoCloseable {
     }
   }
 
-  private static synchronized String binary() {
+  /** The path of the {@code cairn} program. */
+  public static synchronized String binary() {
     if (binary == null) {
       String given = System.getProperty("cairn.binary", "");
       binary = given.isEmpty() ? build() : checkout().resolve(given).toString();

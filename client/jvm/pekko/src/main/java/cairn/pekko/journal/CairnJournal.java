@@ -1,6 +1,5 @@
 package cairn.pekko.journal;
 
-import cairn.api.v1.HighestResponse;
 import cairn.api.v1.ReadResponse;
 import cairn.api.v1.StoredEvent;
 import cairn.client.CairnClient;
@@ -16,7 +15,6 @@ import java.util.HashMap;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CompletionStage;
 import java.util.function.Consumer;
 import org.apache.pekko.actor.ActorRef;
 import org.apache.pekko.actor.ActorSystem;
@@ -97,11 +95,10 @@ public final class CairnJournal extends AsyncWriteJournal {
     // later events.
     return Futures.toScalaVoid(
         sequencer
-            .run(persistenceId, () -> highest(persistenceId))
-            .thenApply(highest -> Math.min(toSequenceNr, highest))
-            .thenCompose(to ->
-                to > 0
-                    ? client.deleteTo(persistenceId, to, permanentDelete)
+            .run(persistenceId, () -> client.highest(persistenceId))
+            .thenCompose(known ->
+                Math.min(toSequenceNr, known.getHighest()) > 0
+                    ? client.deleteTo(persistenceId, toSequenceNr, permanentDelete, known)
                     : CompletableFuture.completedFuture(null)));
   }
 
@@ -142,9 +139,5 @@ public final class CairnJournal extends AsyncWriteJournal {
       throw Revisions.collision(persistenceId);
     }
     return payloads.toRepr(persistenceId, stored, null);
-  }
-
-  private CompletionStage<Long> highest(String persistenceId) {
-    return client.highest(persistenceId).thenApply(HighestResponse::getHighest);
   }
 }

@@ -90,6 +90,20 @@ class DurableStateTest {
   }
 
   @Test
+  void erasedStateIsEmptyAndContinuesItsRevisions() {
+    askNewIncarnation("erased", "a");
+    askNewIncarnation("erased", "b");
+    fixture.cluster().run("journal", "delete-to", "erased", "all");
+    String refusal = Eventually.awaitFailure(store.getObject("erased")).getMessage();
+    assertTrue(refusal.contains("it is not erased"), refusal);
+
+    fixture.cluster().run("journal", "delete-to", "erased", "all", "--permanent");
+    assertEquals(new GetObjectResult<>(Optional.empty(), 2), await(store.getObject("erased")));
+    assertEquals("c", askNewIncarnation("erased", "c"));
+    assertEquals(new GetObjectResult<>(Optional.of("c"), 3), await(store.getObject("erased")));
+  }
+
+  @Test
   void behaviorRecoversItsStateAndEarlierRevisionsAreRemoved() {
     askNewIncarnation("text", "a");
     askNewIncarnation("text", "b");

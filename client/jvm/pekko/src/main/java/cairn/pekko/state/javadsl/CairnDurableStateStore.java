@@ -3,6 +3,9 @@ package cairn.pekko.state.javadsl;
 import cairn.api.v1.AtomicWrite;
 import cairn.api.v1.Event;
 import cairn.api.v1.Reason;
+import cairn.api.v1.ReplayEnd;
+import cairn.api.v1.SnapshotCriteria;
+import cairn.api.v1.StoredEvent;
 import cairn.api.v1.WriteRequest;
 import cairn.client.CairnClient;
 import cairn.client.CairnException;
@@ -251,12 +254,42 @@ public final class CairnDurableStateStore<A>
 
   private CompletionStage<Optional<Event>> latest(String persistenceId) {
     return client
-        .readLast(persistenceId)
-        .thenApply(last -> {
-          if (last.isPresent() && !Revisions.isRevision(last.get().getEvent())) {
+        .readEnd(persistenceId)
+        .thenCompose(end -> {
+          if (end.getEventsCount() == 0 && end.getState().getHighest() > 0) {
+            return erased(persistenceId, end.getState()).thenApply(Optional::of);
+          }
+          Optional<Event> last = end.getEventsList().stream().findFirst().map(StoredEvent::getEvent);
+          if (last.isPresent() && !Revisions.isRevision(last.get())) {
             throw Revisions.collision(persistenceId);
           }
-          return last.map(stored -> stored.getEvent());
+          return CompletableFuture.completedFuture(last);
+        });
+  }
+
+  /**
+   * An erased state reads as if its last revision were a deletion. Logically deleted events can come
+   * back, and a snapshot shows that the journal belongs to an event-sourced actor, so neither counts
+   * as erased.
+   */
+  private CompletionStage<Event> erased(String persistenceId, ReplayEnd journal) {
+    SnapshotCriteria any =
+        SnapshotCriteria.newBuilder()
+            .setSequenceNumberMax(Long.MAX_VALUE)
+            .setTimestampMin(Long.MIN_VALUE)
+            .setTimestampMax(Long.MAX_VALUE)
+            .build();
+    return client
+        .loadSnapshot(persistenceId, any)
+        .thenApply(snapshot -> {
+          if (journal.getRemovedTo() < journal.getHighest() || snapshot.isPresent()) {
+            throw new IllegalStateException(
+                "All events of ["
+                    + persistenceId
+                    + "] are deleted, but it is not erased; restore them with `cairn journal"
+                    + " undelete`, or delete them permanently and delete its snapshots");
+          }
+          return deletionOf(Optional.empty()).setSequenceNumber(journal.getHighest()).build();
         });
   }
 
