@@ -15,7 +15,10 @@ public sealed class TestCluster : IAsyncDisposable
 {
     private const string EndpointsMarker = "CAIRN_ENDPOINTS=";
 
-    private static readonly Lazy<Task<string>> Binary = new(FindBinaryAsync);
+    public static readonly string Checkout =
+        typeof(TestCluster).Assembly.GetCustomAttributes<AssemblyMetadataAttribute>().Single(item => item.Key == "Checkout").Value!;
+
+    public static readonly Lazy<Task<string>> Binary = new(FindBinaryAsync);
 
     private readonly Process?[] _nodes;
     private readonly List<UdpClient> _reservations;
@@ -172,10 +175,8 @@ public sealed class TestCluster : IAsyncDisposable
         {
             return given;
         }
-        var checkout =
-            typeof(TestCluster).Assembly.GetCustomAttributes<AssemblyMetadataAttribute>().Single(item => item.Key == "Checkout").Value!;
-        await Processes.RunAsync(new("cargo", ["build", "--locked", "-p", "cairn"]) { WorkingDirectory = checkout });
-        return Path.Combine(checkout, Environment.GetEnvironmentVariable("CARGO_TARGET_DIR") ?? "target", "debug", "cairn");
+        await Processes.RunAsync(new("cargo", ["build", "--locked", "-p", "cairn"]) { WorkingDirectory = Checkout });
+        return Path.Combine(Checkout, Environment.GetEnvironmentVariable("CARGO_TARGET_DIR") ?? "target", "debug", "cairn");
     }
 
     private static ProcessStartInfo Command(string program, params string[] arguments)

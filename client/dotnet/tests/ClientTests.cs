@@ -5,6 +5,21 @@ public sealed class ClientTests(DefaultCluster shared) : IClassFixture<DefaultCl
     private static readonly TimeSpan Short = TimeSpan.FromSeconds(5);
 
     [Fact]
+    public async Task Stream_looks_complete_only_after_all_its_events()
+    {
+        using var client = new CairnClient(new() { Endpoints = string.Join(',', shared.Cluster.Addresses) });
+        var id = Ids.InHalf(0);
+        await client.WriteAsync(Requests.Write(id, 1));
+        var stream = client.SubscribeAsync(new() { PersistenceIdPrefix = id, Current = true });
+        await using var cancelled = stream.GetAsyncEnumerator(new CancellationToken(canceled: true));
+        for (var round = 0; round < 2; round++)
+        {
+            Assert.Single(await stream.SelectMany(page => page.Events).ToListAsync());
+            await Assert.ThrowsAsync<OperationCanceledException>(async () => await cancelled.MoveNextAsync());
+        }
+    }
+
+    [Fact]
     public async Task Write_whose_response_is_lost_is_stored_once()
     {
         using var balancer = new Balancer(shared.Cluster.Addresses);

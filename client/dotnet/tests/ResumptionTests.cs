@@ -14,11 +14,11 @@ public sealed class ResumptionTests
     }
 
     [Fact]
-    public void Start_of_a_write_is_dropped_if_a_deletion_takes_its_middle()
+    public void Progress_of_a_message_stays_before_the_held_events()
     {
-        var stream = new FollowShardResumption(new());
-        Assert.Empty(Advance(stream, followedTo: 2, continuesAt: 3, (1, 1), (2, 1)));
-        Assert.Equal([4], Advance(stream, followedTo: 4, continuesAt: null, (4, 1)));
+        var message = new Wire.FollowShardResponse { FollowedTo = 2, WriteGoesOnAt = 3, Events = { EventAt(1, 1), EventAt(2, 2) } };
+        new FollowShardResumption(new()).Advance(message);
+        Assert.Equal(1, message.FollowedTo);
     }
 
     [Fact]
@@ -40,6 +40,8 @@ public sealed class ResumptionTests
         replay.Advance(new() { State = new() { Highest = 7, DeletedTo = 2 } });
         var error = Assert.Throws<AttemptException>(() => replay.Advance(new() { State = new() { Highest = 7, DeletedTo = 3 } }));
         Assert.Equal(Wire.Reason.Gone, error.Failure.Reason);
+        error = Assert.Throws<AttemptException>(() => replay.Advance(new() { State = new() { Highest = 4 } }));
+        Assert.Equal(Wire.Reason.Damaged, error.Failure.Reason);
     }
 
     private static Wire.ShardEvent EventAt(long position, long writeFirst) =>

@@ -68,16 +68,19 @@ public sealed partial class CairnClient
     public async Task DeleteSnapshotsAsync(
         string persistenceId, SnapshotCriteria criteria, Func<SnapshotInfo, bool>? filter = null, CancellationToken cancellation = default)
     {
+        var start = Environment.TickCount64;
         var saves = (await HighestAsync(persistenceId, cancellation).ConfigureAwait(false)).Saves;
         var selections = filter is null
             ? [criteria]
-            : (await ListSnapshotsAsync(persistenceId, criteria, cancellation).ConfigureAwait(false)).Where(filter).Select(
+            : (await ListSnapshotsAsync(persistenceId, criteria, start, cancellation).ConfigureAwait(false)).Where(filter).Select(
                 info =>
                     new SnapshotCriteria(criteria) { SequenceNumberMin = info.SequenceNumber, SequenceNumberMax = info.SequenceNumber });
         await Task.WhenAll(selections.Select(selection =>
         {
             var request = new DeleteSnapshotsRequest { PersistenceId = persistenceId, Criteria = selection, SavesRead = saves };
-            return Command("snapshot deletion of", persistenceId, cancellation).PipelineAsync(new Request { DeleteSnapshots = request });
+            var operation = Command("snapshot deletion of", persistenceId, cancellation);
+            operation.StartMillis = start;
+            return operation.PipelineAsync(new Request { DeleteSnapshots = request });
         })).ConfigureAwait(false);
     }
 
@@ -98,13 +101,14 @@ public sealed partial class CairnClient
     }
 
     private async Task<List<SnapshotInfo>> ListSnapshotsAsync(
-        string persistenceId, SnapshotCriteria criteria, CancellationToken cancellation)
+        string persistenceId, SnapshotCriteria criteria, long startMillis, CancellationToken cancellation)
     {
         var found = new List<SnapshotInfo>();
         var request = new ListSnapshotsRequest { PersistenceId = persistenceId, Criteria = criteria.Clone(), InPages = true };
         while (true)
         {
             var operation = Read("snapshot list of", persistenceId, cancellation);
+            operation.StartMillis = startMillis;
             var page = await operation.RunAsync(() => operation.Connection.Snapshots.ListAsync(request, operation.Options).ResponseAsync)
                 .ConfigureAwait(false);
             found.AddRange(page.Snapshots);

@@ -54,12 +54,22 @@ public sealed partial class CairnClient(ClientSettings settings, Action<string>?
     }
 
     /// <summary>
-    /// Deletes events up to and including <paramref name="to"/>, and frees their space if <paramref name="permanent"/> is set. Pass a
-    /// number that the journal has reached, or a retry could delete events that are written in the meantime.
+    /// Deletes events up to and including <paramref name="to"/>, and frees their space if <paramref name="permanent"/> is set. A retry
+    /// spares the events that are written or undeleted in the meantime.
     /// </summary>
     public async Task DeleteToAsync(string persistenceId, long to, bool permanent, CancellationToken cancellation = default)
     {
-        var request = new Request { DeleteTo = new DeleteToRequest { PersistenceId = persistenceId, To = to, Permanent = permanent } };
+        // Created first, so that both steps share the timeout.
+        var operation = Command("deletion in", persistenceId, cancellation);
+        var known = await HighestAsync(persistenceId, cancellation).ConfigureAwait(false);
+        await operation.PipelineAsync(Deletion(persistenceId, to, permanent, known)).ConfigureAwait(false);
+    }
+
+    /// <summary>Deletes events of the journal as it was when <see cref="HighestAsync"/> returned <paramref name="known"/>.</summary>
+    public async Task DeleteToAsync(
+        string persistenceId, long to, bool permanent, HighestResponse known, CancellationToken cancellation = default)
+    {
+        var request = Deletion(persistenceId, to, permanent, known);
         await Command("deletion in", persistenceId, cancellation).PipelineAsync(request).ConfigureAwait(false);
     }
 
@@ -67,55 +77,34 @@ public sealed partial class CairnClient(ClientSettings settings, Action<string>?
     /// Reads up to <paramref name="max"/> events in an inclusive range, in pages, from one state of the journal. Fails with
     /// <see cref="Reason.Gone"/> instead of skipping events that are deleted meanwhile.
     /// </summary>
-    public async IAsyncEnumerable<IReadOnlyList<StoredEvent>> ReplayAsync(
-        string persistenceId, long from, long to, long max, [EnumeratorCancellation] CancellationToken cancellation = default)
+    public IAsyncEnumerable<IReadOnlyList<StoredEvent>> ReplayAsync(
+        string persistenceId, long from, long to, long max, CancellationToken cancellation = default)
     {
-        var operation = Read("read of", persistenceId, cancellation);
-        var replay = new ReplayRequest { PersistenceId = persistenceId, From = Math.Max(from, 1), To = to, Max = max };
-        if (replay.From > to || max <= 0)
-        {
-            yield break;
-        }
-        // Most journals are short, and an RPC would cost more than their events.
-        var inline = (await operation.PipelineAsync(new Request { Replay = replay }).ConfigureAwait(false)).Short.Messages;
-        foreach (var message in inline)
-        {
-            yield return ReplayResponse.Parser.ParseFrom(message).Events;
-        }
-        if (inline.Count == 0)
-        {
-            await foreach (var message in operation.StreamAsync(new ReplayResumption(replay.Clone())).ConfigureAwait(false))
-            {
-                yield return message.Events;
-            }
-        }
+        ArgumentOutOfRangeException.ThrowIfNegative(max);
+        return new Enumeration<IReadOnlyList<StoredEvent>>(token => ReplayPagesAsync(persistenceId, from, to, max, token), cancellation);
     }
 
     /// <summary>Streams a journal's events in an inclusive range, and waits for those that are not written yet.</summary>
-    public async IAsyncEnumerable<IReadOnlyList<StoredEvent>> FollowAsync(
-        string persistenceId, long from, long to, [EnumeratorCancellation] CancellationToken cancellation = default)
-    {
-        var operation = Read("read of", persistenceId, cancellation);
-        var request = new FollowRequest { PersistenceId = persistenceId, From = Math.Max(from, 1) };
-        if (request.From <= to)
-        {
-            await foreach (var message in operation.StreamAsync(new FollowResumption(request, to)).ConfigureAwait(false))
-            {
-                yield return message.Events;
-            }
-        }
-    }
+    public IAsyncEnumerable<IReadOnlyList<StoredEvent>> FollowAsync(
+        string persistenceId, long from, long to, CancellationToken cancellation = default) =>
+        new Enumeration<IReadOnlyList<StoredEvent>>(token => FollowPagesAsync(persistenceId, from, to, token), cancellation);
 
     /// <summary>Streams a shard's events in commit order, or its persistence ids. A message has only whole atomic writes.</summary>
-    public IAsyncEnumerable<FollowShardResponse> FollowShardAsync(FollowShardRequest request, CancellationToken cancellation = default) =>
-        Subscription(request.Tag, cancellation).StreamAsync(new FollowShardResumption(request.Clone()));
+    public IAsyncEnumerable<FollowShardResponse> FollowShardAsync(FollowShardRequest request, CancellationToken cancellation = default)
+    {
+        var own = request.Clone();
+        return Subscription(own.Tag, () => new FollowShardResumption(own.Clone()), cancellation);
+    }
 
     /// <summary>
-    /// Streams the events of all shards. A message has only whole atomic writes, so resume from the offset of an event, not of a message.
-    /// A current stream that had to resume may include newer events.
+    /// Streams the events of all shards. A message has only whole atomic writes. A current stream that had to resume may include newer
+    /// events.
     /// </summary>
-    public IAsyncEnumerable<SubscribeResponse> SubscribeAsync(SubscribeRequest request, CancellationToken cancellation = default) =>
-        Subscription(request.Tag, cancellation).StreamAsync(new SubscribeResumption(request.Clone()));
+    public IAsyncEnumerable<SubscribeResponse> SubscribeAsync(SubscribeRequest request, CancellationToken cancellation = default)
+    {
+        var own = request.Clone();
+        return Subscription(own.Tag, () => new SubscribeResumption(own.Clone()), cancellation);
+    }
 
     /// <summary>
     /// Streams the batches of a consumer group's member. It joins again after every retryable failure, without a time limit. Cancelling
@@ -159,11 +148,63 @@ public sealed partial class CairnClient(ClientSettings settings, Action<string>?
             Timeout, status => status.ShardStates.Any(shard => shard.AppliedIndex == 0) ? "the node is starting" : "", cancellation);
 
     /// <summary>Fails unless a node reports that it is ready within <paramref name="timeout"/>.</summary>
-    public Task CheckReadyAsync(TimeSpan timeout, CancellationToken cancellation = default) =>
-        StatusAsync(timeout, status => string.Join("; ", status.NotReady), cancellation);
+    public Task CheckReadyAsync(TimeSpan timeout, CancellationToken cancellation = default)
+    {
+        ArgumentOutOfRangeException.ThrowIfLessThanOrEqual(timeout, TimeSpan.Zero);
+        ArgumentOutOfRangeException.ThrowIfGreaterThan(timeout, TimeSpan.FromDays(1));
+        return StatusAsync(timeout, status => string.Join("; ", status.NotReady), cancellation);
+    }
 
     /// <summary>Closes the connections and fails the calls in progress.</summary>
     public void Dispose() => _connections.Dispose();
+
+    private static Request Deletion(string persistenceId, long to, bool permanent, HighestResponse known)
+    {
+        var request = new DeleteToRequest { PersistenceId = persistenceId, To = Math.Min(to, known.Highest), Permanent = permanent };
+        if (known.HasRevisions)
+        {
+            request.Revisions = known.Revisions;
+        }
+        return new Request { DeleteTo = request };
+    }
+
+    private async IAsyncEnumerable<IReadOnlyList<StoredEvent>> ReplayPagesAsync(
+        string persistenceId, long from, long to, long max, [EnumeratorCancellation] CancellationToken cancellation)
+    {
+        var operation = Read("read of", persistenceId, cancellation);
+        var replay = new ReplayRequest { PersistenceId = persistenceId, From = Math.Max(from, 1), To = to, Max = max };
+        if (replay.From > to || max <= 0)
+        {
+            yield break;
+        }
+        // Most journals are short, and an RPC would cost more than their events.
+        var inline = (await operation.PipelineAsync(new Request { Replay = replay }).ConfigureAwait(false)).Short.Messages;
+        foreach (var message in inline)
+        {
+            yield return ReplayResponse.Parser.ParseFrom(message).Events;
+        }
+        if (inline.Count == 0)
+        {
+            await foreach (var message in operation.StreamAsync(new ReplayResumption(replay.Clone())).ConfigureAwait(false))
+            {
+                yield return message.Events;
+            }
+        }
+    }
+
+    private async IAsyncEnumerable<IReadOnlyList<StoredEvent>> FollowPagesAsync(
+        string persistenceId, long from, long to, [EnumeratorCancellation] CancellationToken cancellation)
+    {
+        var operation = Read("read of", persistenceId, cancellation);
+        var request = new FollowRequest { PersistenceId = persistenceId, From = Math.Max(from, 1) };
+        if (request.From <= to)
+        {
+            await foreach (var message in operation.StreamAsync(new FollowResumption(request, to)).ConfigureAwait(false))
+            {
+                yield return message.Events;
+            }
+        }
+    }
 
     private Task<StatusResponse> StatusAsync(TimeSpan timeout, Func<StatusResponse, string> objection, CancellationToken cancellation)
     {
@@ -187,12 +228,14 @@ public sealed partial class CairnClient(ClientSettings settings, Action<string>?
         return new Operation(_connections, Timeout, action, persistenceId, isCommand: false, cancellation);
     }
 
-    private Operation Subscription(string tag, CancellationToken cancellation)
+    private Enumeration<T> Subscription<T>(string tag, Func<Resumption<T>> start, CancellationToken cancellation)
     {
         if (tag.Length > 0)
         {
             Limits.CheckTag(tag);
         }
-        return new Operation(_connections, Timeout, "subscription", null, isCommand: false, cancellation);
+        return new(
+            token => new Operation(_connections, Timeout, "subscription", null, isCommand: false, token).StreamAsync(start()),
+            cancellation);
     }
 }

@@ -12,6 +12,8 @@ internal static partial class Failures
 
     public static Failure EndedEarly => Unavailable("the node ended the stream early");
 
+    public static Failure ShorterHistory => Permanent(Reason.Damaged, "the node has a shorter history than the previous one");
+
     /// <summary>A retryable failure that says nothing about whether a sent command was applied.</summary>
     public static Failure Unavailable(string message) =>
         new() { Reason = Reason.Unavailable, Message = message, Applied = Applied.Maybe, Retry = Retry.Yes };

@@ -15,7 +15,6 @@ internal sealed class Operation(
     private const int PauseMillisMin = 10;
     private const int PauseMillisMax = 400;
 
-    private long _startMillis = Environment.TickCount64;
     private long _extraMillis;
     private int _pauseMillis = PauseMillisMin;
     private int _timeouts;
@@ -27,6 +26,9 @@ internal sealed class Operation(
     private long _attemptEndMillis;
     private CancellationTokenSource? _timer;
     private bool _sent;
+
+    /// <summary>When the call began. The steps of one call share it, and so their timeout.</summary>
+    public long StartMillis { get; set; } = Environment.TickCount64;
 
     /// <summary>The connection of the current attempt.</summary>
     public Connection Connection { get; private set; } = null!;
@@ -47,7 +49,7 @@ internal sealed class Operation(
         }
     }
 
-    private long EndMillis => _startMillis + (long)timeout.TotalMilliseconds + _extraMillis;
+    private long EndMillis => StartMillis + (long)timeout.TotalMilliseconds + _extraMillis;
 
     private string Subject => persistenceId is null ? $"Cairn {action}" : $"Cairn {action} [{persistenceId}]";
 
@@ -141,7 +143,7 @@ internal sealed class Operation(
                     {
                         yield break;
                     }
-                    (_startMillis, _pauseMillis, _timeouts, _refusals, _lastError) = (Environment.TickCount64, PauseMillisMin, 0, 0, null);
+                    (StartMillis, _pauseMillis, _timeouts, _refusals, _lastError) = (Environment.TickCount64, PauseMillisMin, 0, 0, null);
                 }
             }
             finally
@@ -245,13 +247,13 @@ internal sealed class Operation(
         _lastError = last;
         if (now + pause >= EndMillis)
         {
-            var context = $"after {now - _startMillis} ms; last error from {last.Address}: ";
+            var context = $"after {now - StartMillis} ms; last error from {last.Address}: ";
             if (OnOverdue is null)
             {
                 throw GiveUp(last.Failure, $"gave up {context}");
             }
             OnOverdue($"{Subject} is still retrying {context}{last.Failure.Reason}: {last.Failure.Message}");
-            _startMillis = now + pause;
+            StartMillis = now + pause;
         }
         await Task.Delay(TimeSpan.FromMilliseconds(pause), cancellation).ConfigureAwait(ConfigureAwaitOptions.SuppressThrowing);
     }

@@ -3,14 +3,11 @@ using Google.Protobuf.Collections;
 
 namespace Cairn.Client;
 
-/// <summary>
-/// Holds back the start of an atomic write that continues in a later message. If a deletion takes the rest first, it has taken the start
-/// too, and a subscriber sees none of the write.
-/// </summary>
+/// <summary>Holds back the start of an atomic write that continues in a later message.</summary>
 internal sealed class PartialWrite<T>(Func<T, StoredEvent> stored, Func<T, string>? persistenceId = null)
     where T : class
 {
-    /// <summary>For a stream that only says that a write continues, and not at which position.</summary>
+    /// <summary>Nodes of release 0.3.0 only say that a subscription's write continues, and not at which position.</summary>
     public const long AnyPosition = -1;
 
     private List<T> _held = [];
@@ -19,15 +16,26 @@ internal sealed class PartialWrite<T>(Func<T, StoredEvent> stored, Func<T, strin
     public T? First => _held.FirstOrDefault();
 
     /// <summary>Puts the held events in front of those that continue them, and takes the last write out if it is incomplete.</summary>
-    public void HoldBack(RepeatedField<T> events, long? continuesAt)
+    /// <remarks>
+    /// If the announced event is missing, a deletion has taken the held ones too, but a skip has not. Only the node knows which it was. So
+    /// this passes the first held event to <paramref name="rewind"/>, and fails the attempt, whose retry reads them again.
+    /// </remarks>
+    public void HoldBack(RepeatedField<T> events, long? continuesAt, Action<T> rewind)
     {
-        if (_held.Count > 0 && events.Count > 0 && Continues(events[0]))
-        {
-            _held.AddRange(events);
-            events.Clear();
-            events.AddRange(_held);
-        }
+        var held = _held;
         _held = [];
+        if (held.Count > 0)
+        {
+            if (events.Count == 0 || !Continues(held[0], events[0]))
+            {
+                rewind(held[0]);
+                throw new AttemptException(
+                    new(Failures.Permanent(Reason.Gone, "an atomic write changed while it was read")) { Retry = Retry.Yes });
+            }
+            held.AddRange(events);
+            events.Clear();
+            events.AddRange(held);
+        }
         if (continuesAt is { } position && events.Count > 0)
         {
             var last = events[^1];
@@ -36,7 +44,8 @@ internal sealed class PartialWrite<T>(Func<T, StoredEvent> stored, Func<T, strin
         }
     }
 
-    private bool Continues(T next) => _continuesAt == AnyPosition ? IsSameWrite(next, _held[0]) : stored(next).Position == _continuesAt;
+    private bool Continues(T start, T next) =>
+        IsSameWrite(start, next) && (_continuesAt == AnyPosition || stored(next).Position == _continuesAt);
 
     private bool IsSameWrite(T one, T other) =>
         stored(one).WriteFirst == stored(other).WriteFirst && persistenceId?.Invoke(one) == persistenceId?.Invoke(other);

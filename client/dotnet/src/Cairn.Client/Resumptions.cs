@@ -1,4 +1,5 @@
 using Cairn.Api.V1;
+using Google.Protobuf;
 using Grpc.Core;
 
 namespace Cairn.Client;
@@ -34,6 +35,10 @@ internal sealed class ReplayResumption(ReplayRequest request) : Resumption<Repla
     {
         if (message.State is { } state)
         {
+            if (_started && state.Highest < request.To)
+            {
+                throw new AttemptException(Failures.ShorterHistory);
+            }
             if (_started && state.DeletedTo >= request.From)
             {
                 throw new AttemptException(Failures.Permanent(Reason.Gone, "events were deleted during the read"));
@@ -64,7 +69,8 @@ internal sealed class FollowResumption(FollowRequest request, long to) : Resumpt
         if (message.FollowedTo >= request.From)
         {
             request.From = message.FollowedTo + 1;
-            _partial.HoldBack(message.Events, message.HasWriteGoesOnAt ? message.WriteGoesOnAt : null);
+            _partial.HoldBack(
+                message.Events, message.HasWriteGoesOnAt ? message.WriteGoesOnAt : null, held => request.From = held.Event.SequenceNumber);
             message.Events.RemoveTail(stored => stored.Event.SequenceNumber > to);
         }
         IsComplete = (_partial.First?.Event.SequenceNumber ?? request.From) > to;
@@ -84,15 +90,18 @@ internal sealed class FollowShardResumption(FollowShardRequest request) : Resump
     {
         if (message.HasStateTo && message.StateTo < (_end ??= message.StateTo))
         {
-            throw new AttemptException(Failures.Permanent(Reason.Damaged, "the node has a shorter history than the previous one"));
+            throw new AttemptException(Failures.ShorterHistory);
         }
         if (message.FollowedTo > request.After)
         {
             request.After = message.FollowedTo;
-            _partial.HoldBack(message.Events, message.HasWriteGoesOnAt ? message.WriteGoesOnAt : null);
+            _partial.HoldBack(
+                message.Events, message.HasWriteGoesOnAt ? message.WriteGoesOnAt : null, held => request.After = held.Event.Position - 1);
             message.Events.RemoveTail(item => item.Event.Position > _end);
             message.Beginnings.RemoveTail(beginning => beginning.Position > _end);
         }
+        // A caller that resumes from here must get the held events, and those past the end.
+        message.FollowedTo = Math.Min(_partial.First?.Event.Position - 1 ?? request.After, _end ?? long.MaxValue);
         IsComplete = message.End || request.After >= _end;
     }
 }
@@ -102,16 +111,19 @@ internal sealed class SubscribeResumption(SubscribeRequest request) : Resumption
 {
     private readonly PartialWrite<SubscribedEvent> _partial = new(item => item.Event, item => item.PersistenceId);
 
+    /// <summary>The offset before the held events.</summary>
+    private ByteString _delivered = request.Offset;
+
     public override AsyncServerStreamingCall<SubscribeResponse> Open(Connection connection, CallOptions options) =>
         connection.Streams.Subscribe(request.Clone(), options);
 
     public override void Advance(SubscribeResponse message)
     {
         request.Offset = message.Offset;
-        if (message.Events.Count > 0)
-        {
-            _partial.HoldBack(message.Events, message.WriteContinues ? PartialWrite<SubscribedEvent>.AnyPosition : null);
-        }
+        var continuesAt = message.HasWriteGoesOnAt ? message.WriteGoesOnAt : PartialWrite<SubscribedEvent>.AnyPosition;
+        _partial.HoldBack(message.Events, message.WriteContinues ? continuesAt : null, _ => request.Offset = _delivered);
+        _delivered = _partial.First is null ? message.Offset : message.Events.LastOrDefault()?.Offset ?? _delivered;
+        message.Offset = _delivered;
         IsComplete = request.Current && message.CaughtUp;
     }
 }

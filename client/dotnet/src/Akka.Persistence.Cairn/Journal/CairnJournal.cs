@@ -62,10 +62,9 @@ public sealed class CairnJournal : AsyncWriteJournal
     {
         // The bound is fixed before any later write, so that neither the deletion nor its retry takes later events.
         var head = await _order.RunAsync(persistenceId, () => _client.HighestAsync(persistenceId, cancellationToken)).ConfigureAwait(false);
-        var to = Math.Min(toSequenceNr, head.Highest);
-        if (to > 0)
+        if (Math.Min(toSequenceNr, head.Highest) > 0)
         {
-            await _client.DeleteToAsync(persistenceId, to, _permanentDelete, cancellationToken).ConfigureAwait(false);
+            await _client.DeleteToAsync(persistenceId, toSequenceNr, _permanentDelete, head, cancellationToken).ConfigureAwait(false);
         }
     }
 
