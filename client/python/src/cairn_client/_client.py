@@ -103,10 +103,13 @@ class AsyncClient:
 
     async def delete_events(self, persistence_id: str, *, to: int, permanent: bool = False) -> None:
         """Deletes the events up to and including `to`. If `permanent`, their space is reclaimed."""
-        # Otherwise a retry could delete events that are written in the meantime.
-        to = min(to, await self.highest(persistence_id))
-        request = journal.DeleteToRequest(persistence_id=persistence_id, to=to, permanent=permanent)
-        operation = Operation(self._endpoints, f"deletion in {persistence_id!r}", "command")
+        started = time.monotonic()
+        # With this state, a retry spares the events that are written or undeleted in the meantime.
+        known = await self._state(persistence_id)
+        request = journal.DeleteToRequest(persistence_id=persistence_id, to=min(to, known.highest), permanent=permanent)
+        if known.HasField("revisions"):
+            request.revisions = known.revisions
+        operation = Operation(self._endpoints, f"deletion in {persistence_id!r}", "command", started=started)
         await operation.unary("Journal/DeleteTo", request, journal.DeleteToResponse)
 
     async def save_snapshot(
