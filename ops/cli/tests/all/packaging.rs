@@ -75,6 +75,57 @@ fn each_crate_packages_its_license_and_every_file_that_it_includes() {
     assert!(checked >= 10, "only {checked} included files were found");
 }
 
+/// Whether a pattern of `.dockerignore` matches a path or one of its parents.
+fn matches(pattern: &[&str], path: &[&str]) -> bool {
+    match (pattern, path) {
+        ([], _) => true,
+        (["**", rest @ ..], _) => (0..=path.len()).any(|skipped| matches(rest, &path[skipped..])),
+        ([first, rest @ ..], [name, below @ ..]) => {
+            assert!(*first == "*" || !first.contains(['*', '?', '[']), "this test cannot evaluate {first}");
+            (*first == "*" || first == name) && matches(rest, below)
+        }
+        (_, []) => false,
+    }
+}
+
+/// The last line that matches decides.
+fn is_in_build_context(ignore_file: &str, path: &Path) -> bool {
+    let path: Vec<_> = path.iter().map(|name| name.to_str().expect("a name is text")).collect();
+    let mut lines = ignore_file.lines().rev().filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let deciding = lines.find(|line| matches(&Vec::from_iter(line.trim_start_matches('!').split('/')), &path));
+    deciding.is_none_or(|line| line.starts_with('!'))
+}
+
+#[test]
+fn build_context_of_the_image_has_every_file_of_the_build_and_no_local_data() {
+    let metadata = cargo(&["metadata", "--format-version", "1", "--no-deps"]).json();
+    let root = Path::new(text(&metadata["workspace_root"])).canonicalize().expect("it exists");
+    let mut needed = Vec::from(["Cargo.toml", "Cargo.lock", ".cargo/config.toml"].map(|name| root.join(name)));
+    for package in metadata["packages"].as_array().expect("packages is a list") {
+        // Cargo loads every member of the workspace, also those that it does not build.
+        let manifest = Path::new(text(&package["manifest_path"])).canonicalize().expect("it exists");
+        let targets = package["targets"].as_array().expect("targets is a list");
+        needed.extend(targets.iter().map(|target| Path::new(text(&target["src_path"])).canonicalize().expect("it exists")));
+        if package["publish"].is_null() {
+            let listed =
+                cargo(&["package", "--list", "--allow-dirty", "--exclude-lockfile", "--package", text(&package["name"])]);
+            needed.extend(listed.ok().lines().map(|file| manifest.with_file_name(file)).filter(|file| file.exists()));
+        }
+        needed.push(manifest);
+    }
+    let ignore_file = std::fs::read_to_string(root.join(".dockerignore")).expect("it exists");
+    assert!(needed.contains(&root.join("ops/backup/src/target/directory.rs")));
+    // A link needs its target too.
+    for file in needed.iter().flat_map(|file| [file.clone(), file.canonicalize().expect("it exists")]) {
+        let file = file.strip_prefix(&root).expect("it is in the workspace");
+        assert!(is_in_build_context(&ignore_file, file), ".dockerignore drops {}", file.display());
+    }
+    assert!(!is_in_build_context("**/target", Path::new("ops/backup/src/target/directory.rs")));
+    for local in ["target/debug/cairn", "ops/bench/peers/target/x", "ops/deploy/.env", "certs/ca.key"] {
+        assert!(!is_in_build_context(&ignore_file, Path::new(local)), "{local}");
+    }
+}
+
 #[test]
 fn bash_completes_commands_and_flags() {
     let script = run(&["completions", "bash"]).ok();
