@@ -20,6 +20,10 @@ spec:
   # With that policy, a rolling update ignores the disruption budget, and can stop a second pod while one is down.
   updateStrategy:
     type: OnDelete
+  # A restore deletes the StatefulSet, and needs its volumes to stay.
+  persistentVolumeClaimRetentionPolicy:
+    whenDeleted: Retain
+    whenScaled: Retain
   selector:
     matchLabels:
       app.kubernetes.io/name: cairn

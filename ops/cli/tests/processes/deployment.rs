@@ -239,6 +239,44 @@ fn stateful_set_bootstraps_and_repairs_a_wiped_and_a_corrupt_node() {
 }
 
 #[test]
+fn restore_job_fills_a_new_volume_and_the_old_ones_still_serve_afterward() {
+    let _serial = serialize_tests();
+    let root = ClusterDir::new();
+    let mut deployment = Deployment::new(manifests::stateful_set(), &root.cluster());
+    let start_and_read = |deployment: &mut Deployment| {
+        (1..=3).for_each(|node| deployment.start(node));
+        deployment.three_voters();
+        deployment.cluster.run(&["journal", "read", "account"]).out
+    };
+    // The pods get the claims with another name.
+    let switch_claims = |deployment: &mut Deployment, from: &str, to: &str| {
+        for node in 1..=3 {
+            deployment.kill(node);
+            let volume = deployment.volume(node);
+            std::fs::rename(&volume, volume.with_extension(from)).expect("the volume exists");
+            std::fs::rename(volume.with_extension(to), &volume).unwrap_or_else(|_| deployment.create_volume(node));
+        }
+    };
+    start_and_read(&mut deployment);
+    let archive = deployment.cluster.dir.join("archive").display().to_string();
+    deployment.cluster.run(&["journal", "append", "account", "backed-up"]).ok();
+    deployment.cluster.run(&["backup", "create", "--to", &archive]).ok();
+    deployment.cluster.run(&["journal", "append", "account", "later"]).ok();
+
+    switch_claims(&mut deployment, "data", "restored");
+    let job: Vec<_> = manifests::restore_job().iter().map(|word| word.replace("s3://backups/prod", &archive)).collect();
+    assert_eq!(job[1], format!("--from={archive}"));
+    RunResult::from(deployment.command(1, &job).output().expect("the binary runs")).ok();
+    let events = start_and_read(&mut deployment);
+    assert!(events.contains("backed-up") && !events.contains("later"), "{events}");
+    switch_claims(&mut deployment, "restored", "data");
+    assert!(start_and_read(&mut deployment).contains("later"));
+
+    let (_, steps) = include_str!("../../../docs/deployment.md").split_once("### Restore on Kubernetes").expect("a section");
+    assert!(steps.find("cluster status --check").expect("a check") < steps.find("delete pvc").expect("a cleanup"));
+}
+
+#[test]
 fn debian_settings_are_valid_only_once_filled_in() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().to_str().expect("a temporary path is text");

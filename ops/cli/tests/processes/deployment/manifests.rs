@@ -7,6 +7,7 @@ use yaml_rust2::{Yaml, YamlLoader};
 const DOCKERFILE: &str = include_str!("../../../../deploy/Dockerfile");
 const COMPOSE: &str = include_str!("../../../../deploy/compose.yaml");
 const KUBERNETES: &str = include_str!("../../../../deploy/kubernetes.yaml");
+const RESTORE: &str = include_str!("../../../../deploy/kubernetes-restore.yaml");
 
 /// What the operator supplies.
 const SECRET: &str = "6c1f0d5a9b7e4c2d8f3a6b0e5d9c7a41e2b8d4f6a0c3e5719d2f4b6a8c0e1d35";
@@ -157,6 +158,26 @@ pub fn stateful_set() -> Vec<Container> {
         })
     };
     (0..set["spec"]["replicas"].as_i64().expect("a number")).map(replica).collect()
+}
+
+/// The arguments of the restore job. Checks that it is the first pod in all else, but with a claim of its own.
+pub fn restore_job() -> Vec<String> {
+    let [claim, job] = &YamlLoader::load_from_str(RESTORE).expect("the file is YAML")[..] else { panic!("a claim and a job") };
+    let (set, pod) =
+        (&YamlLoader::load_from_str(KUBERNETES).expect("the file is YAML")[0]["spec"], &job["spec"]["template"]["spec"]);
+    let (container, first) = (&pod["containers"][0], stateful_set().remove(0));
+    assert_eq!(text(&set["persistentVolumeClaimRetentionPolicy"]["whenDeleted"]), "Retain");
+    assert_eq!(pod["securityContext"], set["template"]["spec"]["securityContext"]);
+    assert_eq!(container["image"], set["template"]["spec"]["containers"][0]["image"]);
+    assert_eq!(text(&container["volumeMounts"][0]["mountPath"]), first.volume);
+    assert_eq!(pod["volumes"][0]["persistentVolumeClaim"]["claimName"], claim["metadata"]["name"]);
+    // The manual's `sed` renames the claim template and its mount, and nothing else.
+    assert_eq!(text(&claim["metadata"]["name"]), "restored-cairn-0");
+    assert_eq!(KUBERNETES.lines().filter(|line| line.ends_with("name: data")).count(), 2);
+    let mut variables = pod_variables(&container["env"], "cairn-restore");
+    variables.insert("POD_NAME".to_owned(), "cairn-0".to_owned());
+    assert_eq!(variables, first.variables);
+    list(&container["args"]).iter().map(|argument| expanded(text(argument), &variables)).collect()
 }
 
 /// Evaluates `env` in order: a value can refer only to earlier variables.
