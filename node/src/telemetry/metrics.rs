@@ -5,6 +5,7 @@
 
 use cairn_api::v1::{ConsumerGroup, GroupState, PeerStatus};
 use cairn_machine::{NodeId, ShardId};
+use cairn_storage::fs::DiskSpace;
 use prometheus::core::Collector;
 use prometheus::{
     Gauge, GaugeVec, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
@@ -29,6 +30,12 @@ const GROUP_GAUGES: [GroupGauge; 6] = [
         f64::from(group.state() == GroupState::Stopped)
     }),
     ("cairn_consumer_deleted_events", "Events deleted before the group could deliver them.", |group| group.deleted_events as f64),
+];
+
+const DISK_GAUGES: [(&str, &str); 3] = [
+    ("cairn_disk_free_bytes", "Free space for the data directory."),
+    ("cairn_disk_capacity_bytes", "Size of the disk that has that free space."),
+    ("cairn_disk_read_only_below_bytes", "Free space below which the node rejects writes."),
 ];
 
 /// The metrics of one node. Clones share them.
@@ -63,8 +70,9 @@ pub(crate) struct Metrics {
     /// Updated on each scrape, also during startup.
     uptime: Gauge,
     started: Instant,
-    /// A vector without labels, so that it is absent until the first poll. A value of 0 would trigger alerts.
-    disk_free: GaugeVec,
+    /// In the order of [`DISK_GAUGES`]. Vectors without labels, so that they are absent until the first poll. A value of 0 would
+    /// trigger alerts.
+    disk: [GaugeVec; DISK_GAUGES.len()],
     /// Absent without TLS.
     certificate_expiry: GaugeVec,
     pub read_only: Gauge,
@@ -90,6 +98,7 @@ pub(crate) struct ShardMetrics {
     pub committed: Gauge,
     pub applied: Gauge,
     pub leader_changes: IntCounter,
+    pub store_bytes: Gauge,
     pub is_corrupt: Gauge,
     pub repairs: IntCounter,
     pub flushed_events: IntCounter,
@@ -148,8 +157,7 @@ impl Metrics {
                 .gauge("cairn_recovery_duration_seconds", "Time that the last start took to open the WAL and the state store."),
             uptime: node.gauge("cairn_uptime_seconds", "Time since the node started."),
             started: Instant::now(),
-            disk_free: node
-                .register(GaugeVec::new(Opts::new("cairn_disk_free_bytes", "Free space for the data directory."), &[])),
+            disk: DISK_GAUGES.map(|(name, help)| node.gauges(name, help, &[])),
             certificate_expiry: node.register(GaugeVec::new(
                 Opts::new("cairn_tls_certificate_expiry_timestamp_seconds", "When the node's TLS certificate expires."),
                 &[],
@@ -224,10 +232,11 @@ impl Metrics {
         files
     }
 
-    /// Records the free disk space.
-    pub(crate) fn disk_free(&self, bytes: u64) {
-        #[expect(clippy::cast_precision_loss, reason = "a gauge is a float")]
-        self.disk_free.with_label_values::<&str>(&[]).set(bytes as f64);
+    /// Records the disk's space, and the free space at which writes stop.
+    pub(crate) fn disk(&self, space: DiskSpace, read_only_below_bytes: u64) {
+        for (gauge, bytes) in self.disk.iter().zip([space.available, space.total, read_only_below_bytes]) {
+            set_or_remove(gauge, &[], Some(bytes as f64));
+        }
     }
 
     /// Records when the certificate in use expires.
@@ -289,6 +298,7 @@ impl ShardMetrics {
             is_leader: shard.gauge("cairn_raft_is_leader", "1 if this node leads the shard and a quorum responds to it."),
             committed: shard.gauge("cairn_raft_committed_index", "The shard's commit index on this node."),
             applied: shard.gauge("cairn_raft_applied_index", "The shard's applied index on this node."),
+            store_bytes: shard.gauge("cairn_store_bytes", "Size of the shard's state store on disk."),
             is_corrupt: shard.gauge("cairn_store_corrupt", "1 while the state store is known to be corrupt."),
             repairs: shard
                 .counter("cairn_store_repairs_total", "Corrupt state stores that the running node replaced from a peer."),
@@ -353,7 +363,7 @@ mod tests {
         metrics.peers(&[PeerStatus { clock_offset_micros: Some(0), ..PeerStatus::default() }], Some(0));
         metrics.config_file_invalid("tls").set(0);
         metrics.consumer_group("billing", Some(&ConsumerGroup::default()));
-        metrics.disk_free(0);
+        metrics.disk(DiskSpace { total: 0, available: 0 }, 0);
         metrics.certificate_expiry(0);
         metrics.request("Journal/Write", tonic::Code::Ok);
         let families = metrics.registry.gather();

@@ -168,23 +168,49 @@ tests:
               summary: a found corrupt data or a diverged replica
               description: Read its log and check the disk (troubleshooting.md, "Corrupt state store" and "Replicas diverge").
 
-  - name: a disk that fills within a day is reported before it is read-only
-    interval: 1m
+  # Both have 4 GiB free, and stop writing at 512 MiB. The first loses 400 MiB a day, and so stops after 9 days.
+  - name: a disk that fills slowly is reported a week before writes stop
+    interval: 5m
     input_series:
       - series: cairn_disk_free_bytes{job="cairn", instance="a"}
-        values: 1000000-1000x120
+        values: 4294967296-1456355x620
       - series: cairn_disk_free_bytes{job="cairn", instance="b"}
-        values: 1000000-100x120
-      - series: cairn_read_only{job="cairn", instance="a"}
-        values: 0x100 1x20
+        values: 4294967296x620
+      - series: cairn_disk_read_only_below_bytes{job="cairn", instance="a"}
+        values: 536870912x620
+      - series: cairn_disk_read_only_below_bytes{job="cairn", instance="b"}
+        values: 536870912x620
     alert_rule_test:
-      - eval_time: 90m
+      - { eval_time: 46h, alertname: CairnDiskFillingUp, exp_alerts: [] }
+      - eval_time: 49h
         alertname: CairnDiskFillingUp
         exp_alerts:
           - exp_labels: { severity: warning, job: cairn, instance: a }
             exp_annotations:
-              summary: The disk of a will be full within a day
-              description: Add space or delete events. Writes stop earlier, at disk.read_only_below_bytes.
+              summary: a will run out of space for writes within a week
+              description: Add space or delete events. Writes stop at disk.read_only_below_bytes.
+
+  - name: a disk is reported at 80 %, and again when it is read-only
+    interval: 1m
+    input_series:
+      - series: cairn_disk_free_bytes{job="cairn", instance="a"}
+        values: 150x120
+      - series: cairn_disk_free_bytes{job="cairn", instance="b"}
+        values: 210x120
+      - series: cairn_disk_capacity_bytes{job="cairn", instance="a"}
+        values: 1000x120
+      - series: cairn_disk_capacity_bytes{job="cairn", instance="b"}
+        values: 1000x120
+      - series: cairn_read_only{job="cairn", instance="a"}
+        values: 0x100 1x20
+    alert_rule_test:
+      - eval_time: 90m
+        alertname: CairnDiskUsageHigh
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cairn, instance: a }
+            exp_annotations:
+              summary: The disk of a is 85% full
+              description: Add space or delete events. Compactions and repairs need room for a second copy of the data.
       - { eval_time: 90m, alertname: CairnReadOnly, exp_alerts: [] }
       - eval_time: 110m
         alertname: CairnReadOnly

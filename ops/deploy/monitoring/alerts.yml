@@ -126,14 +126,26 @@ groups:
           summary: "{{ $labels.instance }} rejects writes, because disks are nearly full"
           description: Free or add disk space (troubleshooting.md, "Disk nearly full").
 
+      - alert: CairnDiskUsageHigh
+        expr: 1 - cairn_disk_free_bytes / cairn_disk_capacity_bytes >= 0.8
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
+          description: Add space or delete events. Compactions and repairs need room for a second copy of the data.
+
+      # The long window ignores the swings of compaction. The short one notices a sudden rise sooner.
       - alert: CairnDiskFillingUp
-        expr: predict_linear(cairn_disk_free_bytes[6h], 24 * 3600) < 0
+        expr: >-
+          predict_linear(cairn_disk_free_bytes[1d], 7 * 24 * 3600) < cairn_disk_read_only_below_bytes
+          or predict_linear(cairn_disk_free_bytes[6h], 24 * 3600) < cairn_disk_read_only_below_bytes
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: "The disk of {{ $labels.instance }} will be full within a day"
-          description: Add space or delete events. Writes stop earlier, at disk.read_only_below_bytes.
+          summary: "{{ $labels.instance }} will run out of space for writes within a week"
+          description: Add space or delete events. Writes stop at disk.read_only_below_bytes.
 
       - alert: CairnReclaimStalled
         expr: cairn_journals_to_reclaim > 0

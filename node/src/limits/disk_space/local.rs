@@ -48,7 +48,7 @@ impl LocalDisk {
         if nearly_full != nearly_full_before {
             tracing::warn!(nearly_full, free_bytes = space.available, "disk space state changed");
         }
-        self.metrics.disk_free(space.available);
+        self.metrics.disk(space, self.settings.read_only_below_bytes);
         nearly_full
     }
 
