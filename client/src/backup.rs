@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_api::v1::{BaseRequest, BaseResponse, EntriesRequest, EntriesResponse, MarkRequest, MarkResponse, ShardPoint};
+use cairn_api::v1::{
+    BaseRequest, BaseResponse, EntriesRequest, EntriesResponse, LocationRequest, MarkRequest, MarkResponse, ShardPoint,
+};
 use cairn_machine::ShardId;
 use tonic::Streaming;
 
@@ -12,7 +14,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::routing::router::{Effect, Target};
 use crate::stream::idle_timeout::next_with_idle_timeout;
-use crate::transport::attempt::Failed;
+use crate::transport::attempt::{Failed, classify_new_call};
 use crate::transport::node_channels::Node;
 
 /// How long a node may take to produce a message of a base. The first needs a flush, which may wait for compactions.
@@ -97,6 +99,22 @@ impl Backup {
     pub async fn mark(&self) -> Result<MarkResponse, Error> {
         let mark = |node: Arc<Node>| async move { Ok(node.backup().mark(node.request(MarkRequest {})).await?.into_inner()) };
         self.call(mark).await
+    }
+
+    /// Whether the cluster has had an archive at the location with this digest. With `record`, it first tries to record that it has.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Invalid`] if the nodes are older than 0.4.0.
+    pub async fn location(&self, digest: u128, record: bool) -> Result<bool, Error> {
+        let ask = |node: Arc<Node>| async move {
+            let request = LocationRequest { digest: Bytes::copy_from_slice(&digest.to_be_bytes()), record };
+            match node.backup().location(node.request(request)).await {
+                Ok(response) => Ok(response.into_inner().known),
+                Err(status) => Err(classify_new_call(&node, status, "record of backup locations").await),
+            }
+        };
+        self.call(ask).await
     }
 
     async fn call<T, Attempted>(&self, attempt: impl FnMut(Arc<Node>) -> Attempted) -> Result<T, Error>

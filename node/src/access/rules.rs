@@ -76,7 +76,7 @@ pub(super) fn rule_of(path: &str) -> Option<Rule> {
         ("cairn.v1.Addresses", "SetAddress") => Unary(Need::Role(Role::Admin)),
         ("cairn.v1.Erasure", "Purge") => Unary(Need::Role(Role::Admin)),
         ("cairn.v1.Backup", "Base") => Stream(Need::Role(Role::Backup)),
-        ("cairn.v1.Backup", "Entries" | "Mark") => Unary(Need::Role(Role::Backup)),
+        ("cairn.v1.Backup", "Entries" | "Mark" | "Location") => Unary(Need::Role(Role::Backup)),
         _ => return None,
     })
 }

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_machine::{NodeId, Position, ShardId, WriterId};
+use cairn_machine::{JournalSummary, NodeId, PersistenceId, Position, ShardId, WriterId};
 use cairn_raft::{Identity, NodeInfo};
 use cairn_storage::blocking::BlockingExt;
 use cairn_storage::fs::DirLock;
@@ -37,6 +37,9 @@ use crate::data_dir::engine::wait_for_predecessor;
 use crate::data_dir::{cluster_name, identity, log_dir, owner, restore_marker, store_dir};
 use crate::settings::{Problem, Settings};
 use shard::ShardRestore;
+
+/// The most journals that are read, and claimed, in one step.
+const PAGE_JOURNALS: usize = 4096;
 
 /// The cluster that is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -194,6 +197,22 @@ impl Restore {
         self.shards.get(usize::from(shard.0)).ok_or_else(|| no_such_shard(shard))?.check_state(index, state_hash)
     }
 
+    /// The next page of a shard's journals, in the order of their ids. It is empty after the last.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub async fn journals(&self, shard: ShardId, after: Option<&PersistenceId>) -> Result<Vec<JournalSummary>, RestoreError> {
+        Ok(self.store(shard)?.list_journals("", after, PAGE_JOURNALS).await?.journals)
+    }
+
+    /// The highest sequence number of one of a shard's journals, or 0 if it has none.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub async fn highest(&self, shard: ShardId, persistence_id: &PersistenceId) -> Result<u64, RestoreError> {
+        Ok(self.store(shard)?.head(persistence_id).await?.map_or(0, |head| head.highest.0))
+    }
+
     /// Fences the old writers, makes this node the only voter, and makes the directory a node's. Everything is durable and closed on
     /// return.
     ///
@@ -242,6 +261,10 @@ impl Restore {
         // The files are of no further use, so neither is an error in closing them.
         drop(self.log.shutdown().await);
         wait_until_store_is_closed(&self.components, &self.dir).await;
+    }
+
+    fn store(&self, shard: ShardId) -> Result<&ShardStore, RestoreError> {
+        Ok(&self.shards.get(usize::from(shard.0)).ok_or_else(|| no_such_shard(shard))?.store)
     }
 
     fn shard(&mut self, shard: ShardId) -> Result<&mut ShardRestore, RestoreError> {

@@ -24,7 +24,7 @@ const STORE_WAIT_MAX: Duration = Duration::from_secs(2);
 const TEXT_BYTES_MAX: usize = 1024;
 const PAGE_ENTRIES_MAX: usize = 200;
 /// Selects the shard of the entries without a persistence id.
-const CLUSTER_KEY: &str = "cluster";
+pub(crate) const CLUSTER_KEY: &str = "cluster";
 
 /// Who acts, and why. The default is the cluster itself.
 #[derive(Clone, Default)]

@@ -10,8 +10,8 @@ use cairn_storage::checkpoint::CheckpointCursor;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::{Framed, deadline, respond, respond_with_stream};
-use crate::backup::{entries, restore_point};
+use super::{Framed, author, deadline, respond, respond_with_stream};
+use crate::backup::{entries, locations, restore_point};
 use crate::core::{Core, Shard};
 use crate::error::rpc_error::{self, RETRY_LATER};
 use crate::limits::disk_space::DiskState;
@@ -40,6 +40,12 @@ impl Backup for BackupService {
     async fn mark(&self, request: Request<v1::MarkRequest>) -> Result<Response<v1::MarkResponse>, Status> {
         let deadline = deadline(&self.core, request.metadata());
         respond(&self.core, "Backup/Mark", restore_point::take(&self.core, deadline).await)
+    }
+
+    async fn location(&self, request: Request<v1::LocationRequest>) -> Result<Response<v1::LocationResponse>, Status> {
+        let (deadline, author) = (deadline(&self.core, request.metadata()), author(&self.core, &request));
+        let found = async { locations::look_up(&self.core, author?.principal, request.into_inner(), deadline).await };
+        respond(&self.core, "Backup/Location", found.await)
     }
 }
 

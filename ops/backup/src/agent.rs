@@ -53,6 +53,8 @@ pub struct AgentSettings {
     pub store_timeout: Duration,
     /// How long to wait for a lagging replica, and how long [`Agent::create`] repeats a step that fails. Default: 30 s.
     pub deadline: Duration,
+    /// Whether the agent begins an archive where there is none. Otherwise it fails with [`Error::NoArchive`]. Default: true.
+    pub begins_archive: bool,
 }
 
 impl Default for AgentSettings {
@@ -65,6 +67,7 @@ impl Default for AgentSettings {
             object_bytes: 16 << 20,
             store_timeout: TIMEOUT_DEFAULT,
             deadline: Duration::from_secs(30),
+            begins_archive: true,
         }
     }
 }
@@ -144,8 +147,8 @@ impl Agent {
         self.status.subscribe()
     }
 
-    /// Creates the archive if there is none, and checks that the agent can write to it. Finds mistakes that [`Self::run`] would
-    /// retry without limit.
+    /// Creates the archive if there is none and the settings allow it, and checks that the agent can write to it. Finds mistakes
+    /// that [`Self::run`] would retry without limit.
     ///
     /// # Errors
     /// If the cluster or the store fails, or the archive is corrupt or belongs to another cluster.

@@ -100,7 +100,7 @@ pub enum Error {
         object: String,
     },
     /// The whole archive is gone. A running agent waits for it to return.
-    #[error("the archive has disappeared; mount its volume again, or restart the agent to begin a new archive")]
+    #[error("the archive has disappeared; mount its volume again, or stop the agent and run `cairn backup create --new-archive`")]
     ArchiveMissing,
 }
 

@@ -94,6 +94,22 @@ impl Target {
         }
     }
 
+    /// A hash by which the cluster remembers this location. It is the same for a path and its `file://` URL, and does not depend on
+    /// what is mounted there, on credentials or on the server's address. Persisted.
+    ///
+    /// # Errors
+    /// [`Error::InvalidTarget`] if the path is relative and the working directory is unknown.
+    pub fn digest(&self) -> Result<u128, Error> {
+        let name = match self {
+            Self::Directory(path) => {
+                let path = std::path::absolute(path).map_err(|error| Error::InvalidTarget(error.to_string()))?;
+                path.components().collect::<PathBuf>().into_os_string()
+            }
+            Self::S3 { .. } => self.to_string().into(),
+        };
+        Ok(xxhash_rust::xxh3::xxh3_128(name.as_encoded_bytes()))
+    }
+
     /// Returns the store. This sends no request.
     ///
     /// # Errors

@@ -204,7 +204,10 @@ impl Command {
             Self::Config(_) | Self::Certs(_) | Self::Auth(_) => &["endpoints", "deadline"],
             Self::Context(context::ContextCommand::Add { .. }) => &[CONTEXT, "deadline"],
             Self::Context(_) => &["endpoints", "deadline"],
-            Self::Restore(_) | Self::Backup(backup::BackupCommand::Ls(_) | backup::BackupCommand::Verify(_)) => &["endpoints"],
+            Self::Restore(_)
+            | Self::Backup(backup::BackupCommand::Ls(_) | backup::BackupCommand::Verify(_) | backup::BackupCommand::Diff(_)) => {
+                &["endpoints"]
+            }
             Self::Consumer(_) | Self::Audit(_) => &[],
             Self::Backup(_) | Self::Cluster(_) | Self::Journal(_) | Self::Snapshot(_) | Self::Migrate(_) | Self::Bench(_) => &[],
         };

@@ -131,6 +131,7 @@ as_generated! {
     MarkSourceRequest, MarkSourceResponse, PinOffsetRequest, PinOffsetResponse, ListSourcesRequest, ListSourcesResponse,
     ConvertOffsetRequest, ConvertOffsetResponse,
     BaseRequest, BaseResponse, EntriesRequest, EntriesResponse, MarkRequest, MarkResponse, ShardPoint,
+    LocationRequest, LocationResponse,
     ConsumeRequest, ConsumeResponse, CreateGroupRequest, CreateGroupResponse, DeleteGroupRequest, GroupChanged, ListGroupsRequest,
     ListGroupsResponse, RetryParkedRequest, RetryParkedResponse, SeekGroupRequest, SkipEventRequest, UpdateGroupRequest,
     PruneRequest, PruneResponse, StatsRequest, StatsResponse, InspectRequest, InspectResponse, RepairRequest, RepairResponse,

@@ -8,13 +8,10 @@ use cairn_storage::log::Log;
 use cairn_storage::{CheckpointError, CheckpointInstall, EntryId, ShardStore};
 use uuid::Uuid;
 
-use super::{RestoreError, RestoredShard};
-
-/// The most journals that are read and claimed in one step.
-const CLAIMS_MAX: usize = 4096;
+use super::{PAGE_JOURNALS, RestoreError, RestoredShard};
 
 pub(super) struct ShardRestore {
-    store: ShardStore,
+    pub store: ShardStore,
     install: Option<CheckpointInstall>,
     /// The newest position before the first entry that is not known to be committed, if there is one.
     fork: Option<Position>,
@@ -96,7 +93,7 @@ impl ShardRestore {
         let mut entry = EntryId { term: applied.term + 1, leader: node.node_id.0, index: applied.index + 1 };
         let (mut after, mut journals) = (None, 0);
         loop {
-            let page = self.store.list_journals("", after.as_ref(), CLAIMS_MAX).await?;
+            let page = self.store.list_journals("", after.as_ref(), PAGE_JOURNALS).await?;
             let Some(last) = page.journals.last() else { break };
             after = Some(last.persistence_id.clone());
             let claim = |JournalSummary { persistence_id, head }| {

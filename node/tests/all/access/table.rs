@@ -135,6 +135,7 @@ fn table(id: &str) -> Vec<Row> {
         row("Backup/Base", None, BACKUP, v1::BaseRequest { shard: 0, agent_id: 1, deferrable: false }),
         row("Backup/Entries", None, BACKUP, v1::EntriesRequest { agent_id: 1, ..Default::default() }),
         row("Backup/Mark", None, BACKUP, ()),
+        row("Backup/Location", None, BACKUP, v1::LocationRequest { digest: vec![7; 16].into(), record: true }),
         row("grpc.health.v1.Health/Check", None, Anyone, ()),
         row("grpc.health.v1.Health/Watch", None, Anyone, ()),
         row("grpc.reflection.v1.ServerReflection/ServerReflectionInfo", None, AnyPrincipal, reflection.clone()),

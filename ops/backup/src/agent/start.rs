@@ -16,7 +16,7 @@ impl Agent {
     pub(super) async fn open_archive(&self) -> Result<Archive, Error> {
         let (cluster, shards) = self.source.identity().await?;
         let archive = match Archive::open_objects(self.objects.clone()).await {
-            Err(Error::NoArchive) => {
+            Err(Error::NoArchive) if self.settings.begins_archive => {
                 let header = Header::new(cluster, shards);
                 self.objects.create(Name::Header, envelope::seal(self.id, Name::Header, &header, &())).await?;
                 Archive::open_objects(self.objects.clone()).await?

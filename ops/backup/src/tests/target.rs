@@ -47,6 +47,15 @@ fn s3_needs_credentials_and_valid_variables() {
 }
 
 #[test]
+fn digest_of_a_location_is_stable_and_ignores_its_spelling() {
+    let digest = |url| Target::parse(url).unwrap().digest().unwrap();
+    for (urls, hashed) in [(["/mnt/prod", "file:///mnt//./prod/"], "/mnt/prod"), (["s3://b/prod", "S3://b/prod/"], "s3://b/prod")]
+    {
+        assert_eq!(urls.map(digest), [xxhash_rust::xxh3::xxh3_128(hashed.as_bytes()); 2]);
+    }
+}
+
+#[test]
 fn only_a_writer_creates_the_directory() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("a/b");

@@ -1,16 +1,17 @@
 //! `cairn backup`: writes, lists and verifies archives. The work is done by `cairn-backup`.
 
 mod agent;
+mod diff;
 pub(crate) mod feed;
 mod list;
+mod location;
 mod metrics;
+mod scratch;
 mod verify;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use cairn_backup::object_store::ObjectStore;
 use cairn_backup::{Archive, Error, RestorePoint, Target, TargetOptions};
 use cairn_machine::Timestamp;
 use clap::{Args, Subcommand};
@@ -33,7 +34,7 @@ AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL.";
 pub enum BackupCommand {
     /// Take a full backup of a running cluster.
     #[command(after_help = URL_HELP)]
-    Create(Destination),
+    Create(agent::CreateArguments),
     /// Back up continuously until Ctrl-C.
     #[command(after_help = URL_HELP)]
     Run(agent::RunArguments),
@@ -43,12 +44,15 @@ pub enum BackupCommand {
     /// Check an archive for damage.
     #[command(after_help = URL_HELP)]
     Verify(verify::VerifyArguments),
+    /// List the journals that a restore sets back.
+    #[command(after_help = URL_HELP)]
+    Diff(diff::DiffArguments),
 }
 
 /// The archive to write to.
 #[derive(Debug, Args)]
 pub struct Destination {
-    /// The archive, created if there is none.
+    /// The archive, created if the URL is new.
     #[arg(long, value_name = "URL")]
     to: String,
     /// Get S3 credentials from a metadata service.
@@ -73,25 +77,20 @@ pub struct Origin {
 /// If the cluster or the store fails, or the archive is corrupt or belongs to another cluster.
 pub async fn run(command: &BackupCommand, options: &GlobalOptions) -> anyhow::Result<()> {
     match command {
-        BackupCommand::Create(destination) => agent::create(destination, options).await.with_context(|| destination.name()),
+        BackupCommand::Create(arguments) => agent::create(arguments, options).await.with_context(|| arguments.destination.name()),
         BackupCommand::Run(arguments) => agent::run(arguments, options).await.with_context(|| arguments.destination.name()),
         BackupCommand::Ls(arguments) => list::run(arguments, options).await.with_context(|| arguments.origin.name()),
         // A signal must remove the scratch directory.
         BackupCommand::Verify(arguments) => {
             signals::interruptible(verify::run(arguments, options)).await.with_context(|| arguments.origin.name())
         }
+        BackupCommand::Diff(arguments) => signals::interruptible(diff::run(arguments, options)).await,
     }
 }
 
 impl Destination {
     fn name(&self) -> String {
         format!("back up to {}", without_password(&self.to))
-    }
-
-    fn open(&self, deadline: Duration) -> anyhow::Result<Arc<dyn ObjectStore>> {
-        let mut options = target_options(self.instance_credentials, deadline);
-        options.create = true;
-        Ok(target(&self.to)?.open(&options)?)
     }
 }
 

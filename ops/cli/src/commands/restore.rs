@@ -105,21 +105,27 @@ pub async fn run(arguments: &RestoreArguments, options: &GlobalOptions) -> anyho
     if restored.is_err() && target.is_written_to.get() {
         eprint_line(format_args!("cairn: {} is incomplete; empty it before the next attempt", target.dir.display()));
     }
-    report::print(&restored?, &target.dir, &arguments.settings, options.output)
+    let (restored, diff) = restored?;
+    report::print(&restored, diff, &target.dir, &arguments.settings, options.output)
 }
 
-async fn restore(arguments: &RestoreArguments, options: &GlobalOptions, target: &Target) -> anyhow::Result<Restored> {
-    let restore = match arguments.from.clone() {
+/// Also returns the command that lists the journals that went back, if there is one.
+async fn restore(
+    arguments: &RestoreArguments,
+    options: &GlobalOptions,
+    target: &Target,
+) -> anyhow::Result<(Restored, Vec<String>)> {
+    let (restore, diff) = match arguments.from.clone() {
         Some(from) => {
             let origin = Origin { from, instance_credentials: arguments.instance_credentials };
             archive::feed(&origin, arguments.at, options.deadline, target).await?
         }
-        None => survivors::feed(&arguments.from_data_dir, arguments.accept_data_loss, target).await?,
+        None => (survivors::feed(&arguments.from_data_dir, arguments.accept_data_loss, target).await?, Vec::new()),
     };
     let spinner = progress::spinner("fencing");
     let restored = restore.finish_with_progress(|journals| spinner.set_message(format!("{journals} journals"))).await;
     spinner.finish_and_clear();
-    Ok(restored?)
+    Ok((restored?, diff))
 }
 
 #[cfg(test)]

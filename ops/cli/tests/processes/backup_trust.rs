@@ -1,5 +1,6 @@
 //! A backup that reports success can be restored, and holds what it claims to.
 
+use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -214,6 +215,70 @@ fn idle_agent_stores_nothing_and_waits_for_a_volume_that_is_gone() {
     std::fs::rename(&away, &volume).expect("the volume returns");
     assert_eq!(stop(agent), Some(0));
     assert_eq!(restored(&archive, &mut cluster, "restored", &[]), ["a"]);
+}
+
+#[test]
+fn archive_is_not_begun_again_on_an_empty_mount_point_without_the_flag() {
+    let _serial = serialize_tests();
+    let root = ClusterDir::new();
+    let mut cluster = single_node(&root.cluster());
+    let (volume, away) = (cluster.dir.join("volume"), cluster.dir.join("away"));
+    let (path, endpoints) = (volume.join("prod"), cluster.endpoints.clone());
+    let archive = Archive::in_directory(&path);
+    assert_eq!(stop(archive.start_agent(&cluster, &[])), Some(0));
+    archive.create(&cluster).ok();
+    let trail = cluster.run(&["audit", "ls"]).ok();
+    assert!(trail.matches("has an archive").count() == 1 && !trail.contains("volume"), "{trail}");
+
+    // The cluster that is restored from it remembers the URL too.
+    cluster.kill_all();
+    let _restored = archive.restore(&cluster, "restored", &[]);
+    std::fs::rename(&volume, &away).expect("the directory is writable");
+    std::fs::create_dir(&volume).expect("an empty mount point");
+    let refuses = |mount_point: &Path| {
+        for (command, url) in [("run", archive.url.clone()), ("create", format!("file://{}/", archive.url))] {
+            let ended = Archive::at(url, Vec::new()).run(&["--endpoints", &endpoints, "backup", command, "--to"]);
+            refused(ended, 4, "mount its volume");
+            assert_eq!(files(mount_point), [] as [PathBuf; 0]);
+        }
+    };
+    refuses(&volume);
+    std::fs::create_dir(&path).expect("an empty mount point");
+    refuses(&path);
+    archive.run(&["--endpoints", &endpoints, "backup", "create", "--new-archive", "--to"]).ok();
+    cluster.run(&["journal", "append", "account", "a"]).ok();
+    assert_eq!(stop(archive.start_agent(&cluster, &[])), Some(0));
+}
+
+#[test]
+fn restore_warns_of_read_models_and_its_command_lists_the_journals_that_went_back() {
+    let _serial = serialize_tests();
+    let root = ClusterDir::new();
+    let mut cluster = single_node(&root.cluster());
+    let archive = Archive::in_directory(&cluster.dir.join("archive"));
+    let append = |id: &str| drop(cluster.run(&["journal", "append", id, "event"]).ok());
+    ["kept", "sales"].into_iter().for_each(append);
+    let point = archive.create(&cluster).json();
+    ["sales", "sales", "new"].into_iter().for_each(append);
+    archive.create(&cluster).ok();
+    append("never archived");
+    cluster.kill_all();
+
+    let (at, dir) = (point["time"].as_str().expect("a time"), cluster.dir.join("restored"));
+    let printed = archive.run(&["restore", "--data-dir", text(&dir), "--at", at, "--from"]).ok();
+    assert!(printed.contains("Offset stored in Cairn"), "{printed}");
+    let command = printed.lines().find_map(|line| line.trim().strip_prefix("cairn backup diff")).expect("a command");
+    let diff = |more: &[&str]| {
+        let mut shell = without_settings("sh");
+        shell.args(["-c", &format!("exec \"$0\" backup diff {command} \"$@\""), env!("CARGO_BIN_EXE_cairn")]).args(more);
+        RunResult::from(shell.output().expect("sh runs"))
+    };
+    let sorted = |ended: RunResult| Vec::from_iter(BTreeSet::from_iter(ended.ok().lines().map(str::to_owned)));
+    let archived = ["new went back from 1 to 0", "sales went back from 3 to 1"];
+    assert_eq!(sorted(diff(&[])), archived);
+    let with_old_node = sorted(diff(&["--old-data-dir", text(&cluster.data_dir(1))]));
+    assert_eq!(with_old_node, [&["never archived went back from 1 to 0"], &archived[..]].concat());
+    refused(diff(&["--old-data-dir", text(&dir)]), 3, "belongs to cluster");
 }
 
 #[test]

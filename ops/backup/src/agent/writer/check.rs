@@ -74,8 +74,7 @@ impl Writer {
         if self.agent.objects.exists(next).await? { Err(Error::SecondAgent { object: next.to_string() }) } else { Ok(()) }
     }
 
-    /// Checks that the last increment exists. Waits if the whole archive is gone: an agent that exited would be restarted, and
-    /// would begin a new archive on the empty mount point.
+    /// Checks that the last increment exists. Waits if the whole archive is gone, because its volume may return.
     pub(super) async fn await_archive(&self) -> Result<(), Error> {
         let objects = &self.agent.objects;
         let last = if self.archive.last == 0 { Name::Header } else { Name::Increment(self.archive.last) };

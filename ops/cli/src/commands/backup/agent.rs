@@ -1,18 +1,15 @@
 //! `cairn backup create` and `cairn backup run`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
 use bytesize::ByteSize;
 use cairn_backup::{Agent, AgentSettings, Status};
-use cairn_node::internals::{Clock, SystemClock};
 use clap::Args;
 use serde::Serialize;
 use tokio::net::TcpListener;
-use uuid::Uuid;
 
-use crate::client::cluster::connect_with_log_filter;
+use crate::commands::backup::location::{self, Location};
 use crate::commands::backup::{Destination, PointView, metrics};
 use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
@@ -24,6 +21,17 @@ use crate::text::values;
 
 /// Each restore point pauses writes briefly.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// Arguments of `cairn backup create`.
+#[derive(Debug, Args)]
+pub struct CreateArguments {
+    #[command(flatten)]
+    pub(super) destination: Destination,
+    // `run` lacks it, because it would stay in a supervisor's command line.
+    /// Begin again at a URL whose archive is gone.
+    #[arg(long)]
+    new_archive: bool,
+}
 
 /// Arguments of `cairn backup run`.
 #[derive(Debug, Args)]
@@ -68,8 +76,9 @@ struct Created {
     bytes: u64,
 }
 
-pub(super) async fn create(destination: &Destination, options: &GlobalOptions) -> anyhow::Result<()> {
-    let agent = agent(destination, AgentSettings::default(), "warn", options).await?;
+pub(super) async fn create(arguments: &CreateArguments, options: &GlobalOptions) -> anyhow::Result<()> {
+    let (agent, _) =
+        location::open(&arguments.destination, arguments.new_archive, AgentSettings::default(), "warn", options).await?;
     let (spinner, mut status) = (progress::spinner("backup"), agent.status());
     let mut creating = std::pin::pin!(agent.create());
     let point = loop {
@@ -93,7 +102,7 @@ pub(super) async fn run(arguments: &RunArguments, options: &GlobalOptions) -> an
     // The agent can be dropped at any time. The watchdog ends it even if its output is blocked.
     let _watchdog = signals::exit_watchdog_after(options.deadline)?;
     let mut signal = std::pin::pin!(signals::stop());
-    let (agent, listener) = tokio::select! {
+    let (agent, location, listener) = tokio::select! {
         biased;
         signal = &mut signal => return signal.and(Err(ExitError::new(Exit::Unavailable, "stopped before backing up anything").into())),
         started = start(arguments, options) => started?,
@@ -113,21 +122,21 @@ pub(super) async fn run(arguments: &RunArguments, options: &GlobalOptions) -> an
         }
         point = agent.run() => point?,
         never = metrics::serve(listener, agent.status()) => match never {},
+        never = location.keep_recording() => match never {},
         never = show_progress(&agent, options.output) => match never {},
     };
     eprint_line(format_args!("Stored the last restore point, {} at {}.", point.number, time(point.time)));
     Ok(())
 }
 
-async fn start(arguments: &RunArguments, options: &GlobalOptions) -> anyhow::Result<(Agent, Option<TcpListener>)> {
+async fn start(arguments: &RunArguments, options: &GlobalOptions) -> anyhow::Result<(Agent, Location, Option<TcpListener>)> {
     let mut settings = AgentSettings::default();
     settings.keep = arguments.keep;
     settings.interval = arguments.interval.unwrap_or(settings.interval);
     settings.base_interval = arguments.base_interval.unwrap_or(settings.base_interval);
     let listener = metrics::listen(arguments.listen_http.as_deref()).await?;
-    let agent = agent(&arguments.destination, settings, "info", options).await?;
-    agent.check().await?;
-    Ok((agent, listener))
+    let (agent, location) = location::open(&arguments.destination, false, settings, "info", options).await?;
+    Ok((agent, location, listener))
 }
 
 fn no_last_point(status: &Status, deadline: Duration) -> ExitError {
@@ -169,20 +178,6 @@ async fn show_progress(agent: &Agent, output: Format) -> std::convert::Infallibl
             }
         }
     }
-}
-
-async fn agent(
-    destination: &Destination,
-    mut settings: AgentSettings,
-    level: &str,
-    options: &GlobalOptions,
-) -> anyhow::Result<Agent> {
-    let store = destination.open(options.deadline)?;
-    let cairn = connect_with_log_filter(&format!("cairn_backup={level}"), options).await?;
-    settings.deadline = options.deadline;
-    // The variant bits make this half nonzero.
-    let (_, id) = Uuid::new_v4().as_u64_pair();
-    Ok(Agent::new(store, cairn, Arc::new(|| SystemClock.now()), id, settings))
 }
 
 #[cfg(test)]

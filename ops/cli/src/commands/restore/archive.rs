@@ -11,8 +11,13 @@ use crate::output::eprint_line;
 use crate::text::times::Period;
 use crate::text::times::time;
 
-/// Restores the last point at or before `at`, or else the newest.
-pub(super) async fn feed(origin: &Origin, at: Option<Period>, deadline: Duration, target: &Target) -> anyhow::Result<Restore> {
+/// Restores the last point at or before `at`, or else the newest. Also returns the `cairn backup diff` for that point.
+pub(super) async fn feed(
+    origin: &Origin,
+    at: Option<Period>,
+    deadline: Duration,
+    target: &Target,
+) -> anyhow::Result<(Restore, Vec<String>)> {
     let archive = origin.open(deadline).await.with_context(|| origin.name())?;
     let point = backup::point_at(&archive, at).await.with_context(|| origin.name())?;
     archive.check_complete(&point).await.with_context(|| origin.name())?;
@@ -22,5 +27,6 @@ pub(super) async fn feed(origin: &Origin, at: Option<Period>, deadline: Duration
         restore.abandon().await;
         return Err(error.context(origin.name()));
     }
-    Ok(restore)
+    let diff = ["cairn", "backup", "diff", "--from", &origin.from, "--at", &time(point.time)].map(str::to_owned);
+    Ok((restore, diff.into_iter().chain(origin.instance_credentials.then(|| "--instance-credentials".to_owned())).collect()))
 }

@@ -9,6 +9,14 @@ use uuid::Uuid;
 use crate::commands::config::SettingsArguments;
 use crate::output::{Format, shell_quoted};
 
+/// Cairn cannot tell which read models exist, so the operator gets the step for each kind.
+const READ_MODELS: &str = "\
+4. Repair every read model that lives outside Cairn. It keeps the effects of the lost events, and their numbers are used again.
+   - Offset stored outside Cairn: a later one is refused, with the offset to rewind to. Undo the later effects first.
+   - Offset stored in Cairn (an actor's state, a snapshot, a consumer group): it went back too, and NOTHING IS REPORTED.
+   - Sequence numbers stored outside Cairn, as for deduplication: NOTHING IS REPORTED, and new events would be dropped.
+   Rebuild such a model, or only its rows for the journals that went back.";
+
 #[derive(Serialize)]
 struct Report<'a> {
     cluster_id: Uuid,
@@ -20,6 +28,8 @@ struct Report<'a> {
     start: Vec<String>,
     /// The variables that must replace the secrets that `start` omits.
     secret_variables: Vec<&'static str>,
+    /// The command line that lists the journals that went back. Empty after a restore from surviving nodes.
+    diff: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -30,7 +40,13 @@ struct ShardReport {
     offsets_valid_to: u64,
 }
 
-pub(super) fn print(restored: &Restored, dir: &Path, arguments: &SettingsArguments, output: Format) -> anyhow::Result<()> {
+pub(super) fn print(
+    restored: &Restored,
+    diff: Vec<String>,
+    dir: &Path,
+    arguments: &SettingsArguments,
+    output: Format,
+) -> anyhow::Result<()> {
     let settings = &restored.settings;
     let cluster = format!("--set cluster.id={} --set cluster.shards={}", settings.cluster.id, restored.source.shards);
     let mut start = vec!["cairn".to_owned(), "node".to_owned()];
@@ -48,7 +64,8 @@ pub(super) fn print(restored: &Restored, dir: &Path, arguments: &SettingsArgumen
         offsets_valid_to: found.fork.0,
     });
     let (cluster_id, restored_from, node_id) = (settings.cluster.id, restored.source.cluster_id, settings.node.id);
-    let report = Report { cluster_id, restored_from, node_id, data_dir: dir, shards: shards.collect(), start, secret_variables };
+    let report =
+        Report { cluster_id, restored_from, node_id, data_dir: dir, shards: shards.collect(), start, secret_variables, diff };
 
     let journals: u64 = report.shards.iter().map(|shard| shard.journals).sum();
     // The shell refuses to run the command until the variables are set.
@@ -80,13 +97,21 @@ pub(super) fn print(restored: &Restored, dir: &Path, arguments: &SettingsArgumen
         "" => String::new(),
         names => format!("\nSecrets are not printed. For every node, set {names} to what you passed with --set."),
     };
+    let diff = match report.diff.iter().map(|word| shell_quoted(word)).collect::<Vec<_>>().join(" ").as_str() {
+        "" => "Which those are is not known, because the survivors were the newest data.".to_owned(),
+        command => format!(
+            "This lists those, up to the archive's end. Add --old-data-dir DIR for the later writes that an old node has:\n   {command}"
+        ),
+    };
     let text = format!(
         "\
 Restored {journals} journals of cluster {restored_from} into {dir}.
 The new cluster id is {cluster_id}. Writers of the old cluster are fenced.{secrets}
 
 {steps}
-4. Restart the applications, and back up the new cluster to a new location.",
+{READ_MODELS}
+   {diff}
+5. Restart the applications, and back up the new cluster to a new location.",
         dir = dir.display(),
     );
     output.record_or_lines(&report, &text.lines().map(str::to_owned).collect::<Vec<_>>())
