@@ -12,6 +12,7 @@ pub(crate) mod status;
 mod timings;
 mod wait_reason;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
@@ -83,6 +84,10 @@ pub(crate) struct Core {
     pub readiness: watch::Receiver<Vec<NotReady>>,
     /// Set while a node that joins by discovery is not a voter yet.
     pub wait_reason: WaitReason,
+    /// Set while the data directory may be that of another cluster than the listed peers'.
+    pub doubt: WaitReason,
+    /// Whether the doubt is because a listed peer belongs to another cluster.
+    pub is_contested: AtomicBool,
     pub process: Arc<dyn Process>,
     pub clock: Arc<ClusterClock>,
     /// Cancelled when shutdown begins: the node is not ready and transfers leadership.
@@ -114,6 +119,17 @@ impl Core {
     /// This node's view of each shard, in id order.
     pub(crate) fn statuses(&self) -> Vec<GroupStatus> {
         self.shards.iter().map(|shard| shard.group.status()).collect()
+    }
+
+    /// Why the node serves no client, if its data directory is in doubt.
+    pub(crate) fn unconfirmed_directory(&self) -> Option<NotReady> {
+        self.doubt.current.borrow().clone().map(NotReady::UnconfirmedDirectory)
+    }
+
+    /// Fails while the data directory is in doubt.
+    pub(crate) fn check_directory(&self) -> Result<(), Failure> {
+        let refusal = |reason| Failure::new(Reason::Unavailable, format!("the node at {}: {reason}", self.own.client_address));
+        self.unconfirmed_directory().map(refusal).map_or(Ok(()), Err)
     }
 
     /// The error for a limit that has been reached.

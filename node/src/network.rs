@@ -15,10 +15,11 @@ mod lazy;
 mod peer_keys;
 pub(crate) mod port_tls;
 pub(crate) mod proto;
+mod refusal;
 mod security;
 mod tls;
 
-pub(crate) use acceptor::{Acceptor, AcceptorSettings, Connection, keep_serving};
+pub(crate) use acceptor::{Acceptor, AcceptorSettings, Connection, REFUSALS_MAX, keep_serving};
 pub use dual_stack::DualStackNetwork;
 pub use in_process::DuplexNetwork;
 pub(crate) use security::ConnectionSecurity;

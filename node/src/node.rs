@@ -35,7 +35,7 @@ use crate::core::components::Components;
 use crate::core::log_holds::Holds;
 use crate::core::status::PeerHealth;
 use crate::core::{Core, CoreSlot, WaitReason};
-use crate::data_dir::candidate;
+use crate::data_dir::{candidate, founders};
 use crate::error::{DigestError, Failed, StartError};
 use crate::limits::Limits;
 use crate::limits::admission::InFlight;
@@ -434,6 +434,7 @@ async fn start(
     let groups = recovery.report_during(opening, &readiness_sender).await?;
     metrics.recovery_duration.set(started.elapsed().as_secs_f64());
 
+    let founders = founders::read(&*components.fs, &dir, identity).await.map_err(StartError::of_dir(&dir))?;
     let console_key = ConsoleKey::open(&settings, &*components.fs, &dir).await;
     // A sequence of its own, so that requests do not change what the rest of the node draws.
     let request_random = StdRng::from_seed(components.seed.map(|byte| !byte));
@@ -468,6 +469,8 @@ async fn start(
         peer_health: PeerHealth::default(),
         readiness: readiness.clone(),
         wait_reason,
+        doubt: WaitReason::new(None),
+        is_contested: false.into(),
         process: Arc::clone(&components.process),
         clock,
         draining: CancellationToken::new(),
@@ -475,6 +478,7 @@ async fn start(
         started,
         settings,
     });
+    resources.spawn(discovery::confirmation::begin(&core, founders, Arc::clone(&connector)));
     core_slot.get_or_init(|| Arc::downgrade(&core));
     let background = Background {
         core: &core,

@@ -13,6 +13,9 @@ pub enum NotReady {
     Recovering(u8),
     /// The node is not a cluster member yet. It is waiting for bootstrap, or for an operator to add it.
     WaitingForCluster,
+    /// The node serves no client, because its data directory may be that of another cluster than its listed peers'. Holds the
+    /// cause and the remedy.
+    UnconfirmedDirectory(String),
     /// The node was removed from every shard. An operator can stop it and delete its files.
     Removed,
     /// The node was removed from this shard but is still needed in others.
@@ -61,6 +64,7 @@ impl fmt::Display for NotReady {
         match self {
             Self::Recovering(percent) => write!(f, "recovering {percent}%"),
             Self::WaitingForCluster => f.write_str("waiting_for_cluster"),
+            Self::UnconfirmedDirectory(why) => write!(f, "unconfirmed_directory ({why})"),
             // CLIs of all versions compare the whole text of these two.
             Self::Removed => f.write_str("removed"),
             Self::Leaving(shard) => write!(f, "leaving (shard {shard})"),

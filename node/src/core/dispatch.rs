@@ -144,7 +144,9 @@ impl Core {
         term: Option<u64>,
         responses: &mpsc::UnboundedSender<Responses>,
     ) {
-        let gate = match self.gate(shard) {
+        // A client's stream may be older than the doubt. A forwarding one comes from a member of this cluster.
+        let confirmed = if term.is_none() { self.check_directory() } else { Ok(()) };
+        let gate = match confirmed.and_then(|()| self.gate(shard)) {
             Ok(gate) => gate,
             Err(failure) => return reject(responses, &items, failure),
         };
@@ -179,8 +181,10 @@ impl Core {
         if items.is_empty() {
             return;
         }
-        let admitted =
-            shard.check_is_replica().and_then(|()| self.admit(shard, items.len(), items.iter().map(|item| item.bytes).sum()));
+        let admitted = self
+            .check_directory()
+            .and_then(|()| shard.check_is_replica())
+            .and_then(|()| self.admit(shard, items.len(), items.iter().map(|item| item.bytes).sum()));
         let admitted = match admitted {
             Ok(admitted) => admitted,
             Err(failure) => return items.iter().for_each(|item| respond(item.ticket, Outcome::Failure(failure.clone()))),

@@ -1,4 +1,4 @@
-//! Why a node is not a voter yet.
+//! Why a node waits for its peers.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 const LOG_INTERVAL_MIN: Duration = Duration::from_secs(5);
 const LOG_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// Why a node is not a voter yet, for its probes and its log.
+/// Why a node waits for its peers, for its probes and its log.
 pub(crate) struct WaitReason {
     pub current: watch::Sender<Option<String>>,
     logged: Mutex<Option<(Instant, String)>>,

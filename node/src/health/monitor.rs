@@ -205,6 +205,9 @@ impl Monitor {
 
     async fn store_check_loop(&self) {
         let mut damages = 0;
+        for shard in &self.core.shards {
+            self.core.metrics.shard(shard.id).store_bytes.set(shard.store().opened_bytes() as f64);
+        }
         loop {
             tokio::time::sleep(STORE_CHECK_INTERVAL).await;
             self.check_stores(&mut damages).await;
@@ -225,6 +228,7 @@ impl Monitor {
             reasons.push(NotReady::Stopping);
         }
         let statuses = self.core.statuses();
+        reasons.extend(self.core.unconfirmed_directory());
         reasons.extend(self.not_serving(&statuses));
         reasons.extend(self.core.shards.iter().find_map(|shard| self.core.too_few_voters(shard)));
         // One shard does not count: it may lack a leader on all nodes, which must keep serving the others.
@@ -340,6 +344,7 @@ impl Monitor {
             }
             let statistics = shard.store().statistics().await;
             shard.group.set_store_bytes(statistics.disk_bytes);
+            self.core.metrics.shard(shard.id).store_bytes.set(statistics.disk_bytes as f64);
             damages += statistics.corruptions + shard.group.divergent_replicas().len() as u64;
             journals_to_reclaim += statistics.journals_to_reclaim;
         }

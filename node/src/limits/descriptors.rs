@@ -7,7 +7,7 @@ mod listener;
 
 use std::net::SocketAddr;
 
-use crate::network::Listener;
+use crate::network::{Listener, REFUSALS_MAX};
 use crate::settings::Settings;
 use listener::LimitedListener;
 
@@ -20,7 +20,7 @@ const PER_PEER: usize = 4;
 /// Members can be added later, so descriptors are reserved for at least this many peers.
 const PEERS_MIN: usize = 8;
 /// Per port, for connections that are rejected or evicted but not closed yet.
-const CLOSING_MAX: usize = 4;
+const CLOSING_MAX: usize = REFUSALS_MAX + 1;
 const PORTS: usize = 3;
 
 /// Lower bounds on the connection limits. Members keep their connections open, and a checkpoint needs one more.

@@ -2,7 +2,8 @@
 //!
 //! A node without a usable identity is a `candidate`. It `survey`s the listed peers or initial members until it can bootstrap a
 //! cluster with all of them, a member's `service` admits it, or an operator adds it. It then starts like any other node, and
-//! `joining` has an admitted one made a voter. See `ops/docs/design/bootstrap.md`.
+//! `joining` has an admitted one made a voter. A node that has an identity seeks its `confirmation` from the listed peers. See
+//! `ops/docs/design/bootstrap.md`.
 //!
 //! Invariants
 //! - No cluster forms while a listed peer is silent or has been a member. Every cluster that forms has a new id.
@@ -14,6 +15,7 @@
 mod candidate;
 mod candidate_service;
 mod client;
+pub(crate) mod confirmation;
 pub(crate) mod joining;
 pub(crate) mod service;
 mod survey;

@@ -4,6 +4,7 @@
 //! - At the limit, a new connection evicts the oldest one that has not completed its handshake, so idle connects cannot hold
 //!   permits for long. With TLS, only a peer that knows the secret can complete it. With access control, it takes an authenticated
 //!   call.
+//! - A refused connection holds no permit. At most [`REFUSALS_MAX`] of them are open, each for a short time.
 //! - An established connection keeps its permit until it closes or a write stalls for too long. Without that timeout, a server
 //!   that drops a frozen client would wait indefinitely to write its last frames.
 
@@ -15,27 +16,32 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use cairn_api::v1::{Failure, Reason};
 use cairn_raft::LogThrottle;
 use futures::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Sleep};
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
 use super::port_tls::PortTls;
-use super::{ConnectionSecurity, Io, Listener};
+use super::{ConnectionSecurity, Io, Listener, refusal};
 use crate::error::Failed;
 
 /// Backoff after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Length of the HTTP/2 connection preface.
 const PREFACE_BYTES: usize = 24;
+/// Connections over the limit that are being told so. A further one closes the oldest. They use the port's spare descriptors.
+pub(crate) const REFUSALS_MAX: usize = 3;
+/// How long such a connection stays open. Until then its client is refused, even if a permit has become free.
+const REFUSAL_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub(crate) struct AcceptorSettings {
-    /// Limit on open connections. A further one evicts a connection that is still in its handshake, or is closed if there is
+    /// Limit on open connections. A further one evicts a connection that is still in its handshake, or is refused if there is
     /// none.
     pub connections_max: usize,
     /// Time limit for receiving the preface.
@@ -55,6 +61,10 @@ pub(crate) struct Acceptor {
     /// Connections in their handshake, oldest first. Entries of established or closed connections are pruned lazily.
     pending: VecDeque<Weak<PendingConnection>>,
     awaits_authentication: bool,
+    /// What a connection over the limit is told. Without it, the connection is closed.
+    refusal: Option<Failure>,
+    /// Dropping one closes its connection.
+    refused: VecDeque<DropGuard>,
     limit_log: LogThrottle,
     error_log: LogThrottle,
 }
@@ -95,6 +105,8 @@ impl Acceptor {
             permits,
             pending: VecDeque::new(),
             awaits_authentication: false,
+            refusal: None,
+            refused: VecDeque::new(),
             limit_log: LogThrottle::default(),
             error_log: LogThrottle::default(),
         }
@@ -109,15 +121,24 @@ impl Acceptor {
         self.awaits_authentication = awaits;
     }
 
+    /// Tells clients over the limit that the node at `address` is full.
+    pub(crate) fn explain_refusals(&mut self, address: &str) {
+        let message = format!(
+            "the node at {address} is at its limit of {} client connections: close idle ones, or raise limits.connections_max and \
+             the open file limit",
+            self.settings.connections_max
+        );
+        self.refusal = Some(Failure::new(Reason::Unavailable, message));
+    }
+
     /// Returns the next connection that gets a permit.
     pub(crate) async fn accept(&mut self) -> Connection {
         loop {
             match self.listener.accept().await {
-                Ok(io) => {
-                    if let Some(permit) = self.permit() {
-                        return self.admit(io, permit);
-                    }
-                }
+                Ok(io) => match self.permit() {
+                    Some(permit) => return self.admit(io, permit),
+                    None => self.refuse(io),
+                },
                 Err(error) => {
                     if self.error_log.is_due() {
                         tracing::warn!(address = self.listener.address(), %error, "cannot accept a connection");
@@ -153,11 +174,25 @@ impl Acceptor {
         });
         self.pending.push_back(Arc::downgrade(&pending));
         let security = ConnectionSecurity::default();
-        let io = match &self.tls {
-            Some(tls) => tls.secure(io, security.clone()),
+        Connection::new(self.secure(io, security.clone()), security, pending, &self.settings)
+    }
+
+    fn refuse(&mut self, io: Io) {
+        let Some(failure) = self.refusal.clone() else { return };
+        if self.refused.len() == REFUSALS_MAX {
+            self.refused.pop_front();
+        }
+        let close = self.settings.abort.child_token();
+        self.refused.push_back(close.clone().drop_guard());
+        let refusing = refusal::serve(self.secure(io, ConnectionSecurity::default()), failure);
+        tokio::spawn(close.run_until_cancelled_owned(tokio::time::timeout(REFUSAL_TIME, refusing)));
+    }
+
+    fn secure(&self, io: Io, security: ConnectionSecurity) -> Io {
+        match &self.tls {
+            Some(tls) => tls.secure(io, security),
             None => io,
-        };
-        Connection::new(io, security, pending, &self.settings)
+        }
     }
 
     /// The accepted connections as a stream, for a gRPC server.

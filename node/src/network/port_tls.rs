@@ -7,12 +7,12 @@
 //! - Handshakes are rate-limited, because they share a thread with Raft.
 
 mod certificates;
-mod refusal;
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_api::v1::{Failure, Reason};
 use cairn_api::{tls_error, x509};
 use cairn_raft::LogThrottle;
 use futures::FutureExt;
@@ -23,10 +23,12 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::lazy::Lazy;
-use super::{ConnectionSecurity, Io};
+use super::{ConnectionSecurity, Io, refusal};
 use crate::settings::TlsMode;
 pub(crate) use certificates::{Certificates, check_files};
 
+const PLAIN_TEXT_REFUSAL: &str =
+    "this port requires TLS, but the client sent plain text: use https:// and the cluster's CA certificate";
 /// The record type of a TLS handshake. No HTTP request starts with it.
 const HANDSHAKE_RECORD: u8 = 22;
 /// rustls reads 4 KiB at a time. This buffer saves system calls on large requests.
@@ -94,7 +96,7 @@ impl PortTls {
                 if self.plain_text_log.is_due() {
                     tracing::warn!(port = ?self.port, "refused a plain-text connection, because tls.mode is required");
                 }
-                refusal::serve(Box::new(io)).await;
+                refusal::serve(Box::new(io), Failure::new(Reason::Unauthenticated, PLAIN_TEXT_REFUSAL)).await;
                 Err(io::Error::new(io::ErrorKind::InvalidData, "plain text on a TLS port"))
             }
         }

@@ -74,6 +74,7 @@ pub(crate) fn spawn(
     let (stopping, budget) = (core.stopping.clone(), Arc::clone(&core.limits.memory));
     resources.track(grpc_health::report(reporter, readiness, core.stopping.clone()));
     port.await_authentication(core.gate.is_some());
+    port.explain_refusals(&core.own.client_address);
     let limits = &core.settings.limits;
     let mut server = Server::builder()
         .max_concurrent_streams(Some(streams_per_connection_max(limits)))
@@ -135,11 +136,13 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
 }
 
-/// Rejects requests for another cluster, from clients that knew a different node at this address.
-fn for_this_cluster(core: &Core) -> impl Interceptor + Clone + use<> {
+/// Rejects requests for another cluster, from clients that knew a different node at this address. Rejects all of them
+/// while the data directory is in doubt, so that no client learns the wrong cluster.
+fn for_this_cluster(core: &Arc<Core>) -> impl Interceptor + Clone + use<> {
     let (id, shards) = (core.identity.cluster_id.to_string(), core.settings.cluster.shard_count().to_string());
-    let address = core.own.client_address.clone();
+    let (address, core) = (core.own.client_address.clone(), Arc::clone(core));
     move |request: Request<()>| {
+        core.check_directory()?;
         let other = |key, own: &str| request.metadata().get(key).filter(|expected| *expected != own);
         let message = match (other(CLUSTER_ID_METADATA, &id), other(SHARDS_METADATA, &shards)) {
             (Some(expected), _) => {

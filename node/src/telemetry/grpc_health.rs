@@ -27,8 +27,17 @@ const SERVICES: [&str; 9] = [
 pub(crate) fn prevents_serving(reason: &NotReady) -> bool {
     use NotReady::*;
     match reason {
-        Recovering(_) | WaitingForCluster | Removed | Leaving(_) | ReplicasDiffer(_) | Isolated | DiskStalled | Stopping
-        | Failed | Ended => true,
+        Recovering(_)
+        | WaitingForCluster
+        | Removed
+        | Leaving(_)
+        | ReplicasDiffer(_)
+        | Isolated
+        | DiskStalled
+        | Stopping
+        | UnconfirmedDirectory(_)
+        | Failed
+        | Ended => true,
         NoLeader(_) | Unreached(_) | Lagging(..) | Corrupt(_) | ReadOnly | TooFewVoters { .. } | WrongAddress { .. } => false,
     }
 }

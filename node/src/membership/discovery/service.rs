@@ -1,6 +1,7 @@
 //! The `Discovery` service of a node that has an identity. It needs no cluster id from a caller that has none yet, only the
 //! cluster secret that the peer port requires.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -59,6 +60,10 @@ impl MemberService {
             return Err(Failure::new(Reason::Unavailable, format!("it belongs to cluster {}", self.response.cluster_id)));
         }
         let core = self.core.get().and_then(Weak::upgrade).ok_or_else(|| Failure::new(Reason::Unavailable, "it is starting"))?;
+        // An empty peer that joined would confirm the wrong directory.
+        if core.is_contested.load(Ordering::Relaxed) {
+            core.check_directory()?;
+        }
         let deadline = tokio::time::Instant::now() + core.settings.request_deadline();
         for shard in &core.shards {
             core.barrier_of_member(shard, deadline).await.map_err(|failure| {

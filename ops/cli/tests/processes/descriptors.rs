@@ -7,7 +7,7 @@ use std::time::Duration;
 use cairn_client::Cairn;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::support::{Cluster, DEADLINE, skip, wait_for};
+use crate::support::{Cluster, DEADLINE, cairn, skip, wait_for};
 use crate::{ClusterDir, create_cluster, one_thread, serialize_tests};
 
 /// Idle connections per port.
@@ -80,6 +80,31 @@ fn flood_of_idle_connections_stops_neither_storage_nor_other_ports() {
     let log = cluster.log(1);
     assert_eq!(log.matches("the open file limit caps connections").count(), 1, "{log}");
     assert!(log.contains("connection limit reached") && !log.contains("Too many open files"), "{log}");
+}
+
+#[test]
+fn client_over_the_connection_limit_is_told_the_cause() {
+    let _alone = serialize_tests();
+    let dir = ClusterDir::new();
+    let endpoints = Cluster::create(&dir.cluster(), &["--nodes", "1"]);
+    let mut cluster = Cluster::not_started(&dir.cluster(), &endpoints, 1);
+    let mut node = cairn();
+    node.env("CAIRN_LIMITS__CONNECTIONS_MAX", "8");
+    cluster.start_node_with(1, node);
+    cluster.ready();
+    let mut idle = Vec::new();
+    wait_for("a new client is refused", || {
+        for _ in 0..8 {
+            let mut stream = TcpStream::connect(&endpoints).expect("connects");
+            // The node may have closed it already.
+            let _ = stream.write_all(PREFACE);
+            idle.push(stream);
+        }
+        let refused = cluster.run(&["--deadline", "1s", "journal", "highest", "a"]);
+        (refused.code == 5 && refused.err.contains("at its limit of 8 client connections")).then_some(())
+    });
+    drop(idle);
+    cluster.run(&["journal", "append", "a", "event"]).ok();
 }
 
 #[test]

@@ -108,6 +108,64 @@ fn node_with_a_member_list_exits_on_disks_of_another_node_or_cluster() {
     check_swapped_disks(false);
 }
 
+/// Node 1 runs on the directory of a one-node cluster that has the same name and the same addresses.
+fn check_directory_of_a_namesake(has_peers: bool) {
+    let _serial = serialize_tests();
+    let dir = ClusterDir::new();
+    let mut cluster = create_cluster(&dir.cluster());
+    if has_peers {
+        use_peers(&cluster, "orders");
+    }
+    let (file, own, trial) = (cluster.settings_file(1), cluster.data_dir(1), cluster.dir.join("trial"));
+    let settings = std::fs::read_to_string(&file).expect("it exists");
+    let mut alone: toml::Table = settings.parse().expect("is TOML");
+    let list = if has_peers { &mut alone["discovery"]["peers"] } else { &mut alone["cluster"]["founders"] };
+    list.as_array_mut().expect("a list").truncate(1);
+    std::fs::write(&file, alone.to_string()).expect("is writable");
+    let first = cluster.endpoints.split(',').next().expect("an endpoint").to_owned();
+    let at_first = |deadline, arguments: &[&str]| run(&[&["--endpoints", &first, "--deadline", deadline], arguments].concat());
+    std::fs::create_dir(&trial).expect("is created");
+    swap(&own, &trial);
+    cluster.start_node(1);
+    at_first("60s", &["journal", "append", "a", "trial"]).ok();
+    cluster.kill_all();
+    swap(&own, &trial);
+    std::fs::write(&file, settings).expect("is writable");
+    let id = start_all(&mut cluster).as_str().expect("an id").to_owned();
+    cluster.kill_all();
+
+    swap(&own, &trial);
+    let wait_for_refusal = |cause: &str| {
+        wait_for("the node names the cause", || {
+            let refused = at_first("1s", &["journal", "append", "a", "misdirected"]);
+            assert_ne!(refused.code, 0, "{refused:?}");
+            (refused.err.contains("unconfirmed_directory") && refused.err.contains(cause)).then_some(())
+        });
+    };
+    cluster.start_node(1);
+    wait_for_refusal("are not the listed peers");
+    (2..=3).for_each(|node| cluster.start_node(node));
+    wait_for_refusal(&format!("belongs to cluster {id}"));
+    cluster.run(&["journal", "append", "a", "production"]).ok();
+
+    cluster.kill_node(1);
+    cluster.kill_node(3);
+    swap(&own, &trial);
+    cluster.start_node(1);
+    let events = at_first("60s", &["journal", "read", "a"]).ok();
+    assert!(events.contains("production") && !events.contains("trial") && !events.contains("misdirected"), "{events}");
+}
+
+#[test]
+fn node_with_peers_serves_nothing_from_the_directory_of_a_namesake() {
+    check_directory_of_a_namesake(true);
+}
+
+#[test]
+fn node_with_a_member_list_serves_nothing_from_the_directory_of_a_namesake() {
+    check_directory_of_a_namesake(false);
+}
+
 #[test]
 fn wiped_initial_members_bootstrap_a_cluster_that_old_clients_and_offsets_reject() {
     let _serial = serialize_tests();
