@@ -1,5 +1,7 @@
 """Plays scenarios.toml for the client that started this program: play.py CAIRN CALL... See README.md."""
 
+from __future__ import annotations
+
 import asyncio
 import json
 import os
@@ -34,7 +36,7 @@ class Hold:
 class Link:
     """One connection through the proxy."""
 
-    def __init__(self, player: "Player", client: asyncio.StreamWriter, node: asyncio.StreamWriter) -> None:
+    def __init__(self, player: Player, client: asyncio.StreamWriter, node: asyncio.StreamWriter) -> None:
         self.player, self.client, self.node = player, client, node
         self.held_request: Hold | None = None
 

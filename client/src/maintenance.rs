@@ -7,6 +7,7 @@ use cairn_api::v1::delete_request::{Events, What};
 use cairn_api::v1::maintenance_client::MaintenanceClient;
 use cairn_api::v1::{self, ScanProgress};
 use cairn_machine::{Criteria, PersistenceId, SequenceNumber};
+use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::client::Client;
@@ -86,11 +87,15 @@ impl Maintenance {
     /// - [`Error::Unsafe`] if its payload is not the expected one, or the journal was repaired during the call.
     pub async fn repair(&self, request: v1::RepairRequest) -> Result<v1::RepairResponse, Error> {
         let send = |mut service: Service, request| async move { service.repair(request).await };
+        let deadline = self.client.deadline();
         let planned = self.unary(Effect::Read, v1::RepairRequest { dry_run: true, ..request.clone() }, send).await?;
         if request.dry_run || !planned.changed {
             return Ok(planned);
         }
-        let done = self.unary(Effect::Command, v1::RepairRequest { revisions: Some(planned.revisions), ..request }, send).await?;
+        let done = self
+            .until(deadline)
+            .unary(Effect::Command, v1::RepairRequest { revisions: Some(planned.revisions), ..request }, send)
+            .await?;
         // The response to a retry shows no change.
         Ok(if done.changed { done } else { planned })
     }
@@ -103,12 +108,15 @@ impl Maintenance {
     /// - [`Error::Unsafe`] if the journal was repaired during the call.
     pub async fn undelete(&self, request: v1::UndeleteRequest) -> Result<v1::UndeleteResponse, Error> {
         let send = |mut service: Service, request| async move { service.undelete(request).await };
+        let deadline = self.client.deadline();
         let planned = self.unary(Effect::Read, v1::UndeleteRequest { dry_run: true, ..request.clone() }, send).await?;
         if request.dry_run || planned.to == 0 {
             return Ok(planned);
         }
-        let done =
-            self.unary(Effect::Command, v1::UndeleteRequest { revisions: Some(planned.revisions), ..request }, send).await?;
+        let done = self
+            .until(deadline)
+            .unary(Effect::Command, v1::UndeleteRequest { revisions: Some(planned.revisions), ..request }, send)
+            .await?;
         Ok(if done.to == 0 && done.removed_to == planned.removed_to { planned } else { done })
     }
 
@@ -146,6 +154,7 @@ impl Maintenance {
     async fn delete(&self, id: &PersistenceId, mut what: What, dry_run: bool) -> Result<v1::DeleteResponse, Error> {
         let send = |mut service: Service, request| async move { service.delete(request).await };
         let request = v1::DeleteRequest { persistence_id: id.to_string(), what: Some(what), ..Default::default() };
+        let deadline = self.client.deadline();
         let planned = self.unary(Effect::Read, v1::DeleteRequest { dry_run: true, ..request.clone() }, send).await?;
         let is_empty = |response: &v1::DeleteResponse| response.to == 0 && response.snapshots == 0;
         if dry_run || is_empty(&planned) {
@@ -155,7 +164,7 @@ impl Maintenance {
             events.to = planned.to;
         }
         let request = v1::DeleteRequest { what: Some(what), revisions: planned.revisions, saves: Some(planned.saves), ..request };
-        match self.unary(Effect::Command, request, send).await {
+        match self.until(deadline).unary(Effect::Command, request, send).await {
             // The response to a retry shows no change.
             Ok(done) => Ok(if is_empty(&done) { planned } else { done }),
             Err(Error::Unknown { message }) => {
@@ -172,6 +181,11 @@ impl Maintenance {
     /// [`Error::Denied`] without the role `admin`.
     pub async fn audit_trail(&self, request: v1::ListAuditRequest) -> Result<v1::ListAuditResponse, Error> {
         self.unary(Effect::Read, request, |mut service, request| async move { service.list_audit(request).await }).await
+    }
+
+    /// For a later step of a call, which gets only the time that is left.
+    fn until(&self, deadline: Instant) -> Self {
+        Self { client: self.client.with_deadline(deadline.saturating_duration_since(Instant::now())) }
     }
 
     async fn unary<Message: Clone, T, Sent: Future<Output = Result<Response<T>, Status>>>(

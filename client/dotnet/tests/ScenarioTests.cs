@@ -19,7 +19,8 @@ public sealed class ScenarioTests
         using var client = new CairnClient(new() { Endpoints = endpoint, Timeout = TimeSpan.FromSeconds(60) });
         while ((await player.StandardOutput.ReadLineAsync())?.Split(' ') is [var call, var id, var number])
         {
-            await player.StandardInput.WriteLineAsync(await AnswerAsync(client, call, id, long.Parse(number, CultureInfo.InvariantCulture)));
+            var answer = await AnswerAsync(client, call, id, long.Parse(number, CultureInfo.InvariantCulture));
+            await player.StandardInput.WriteLineAsync(answer);
         }
         await player.WaitForExitAsync();
         Assert.True(player.ExitCode == 0, await errors);

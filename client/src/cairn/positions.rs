@@ -49,6 +49,7 @@ impl Cairn {
         assigned_by: Uuid,
         positions: impl IntoIterator<Item = (ShardId, Position)>,
     ) -> Result<(), Error> {
+        let deadline = self.client.deadline();
         if assigned_by == self.cluster_id().await? {
             return Ok(());
         }
@@ -67,6 +68,6 @@ impl Cairn {
                 subscriptions.subscribe(request).await.map(drop).map_err(Into::into)
             }
         };
-        self.client.router().call(&Target::Any, Effect::Read, self.client.deadline(), open).await
+        self.client.router().call(&Target::Any, Effect::Read, deadline, open).await
     }
 }
