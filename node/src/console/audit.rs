@@ -38,9 +38,11 @@ pub(super) async fn page(visit: &Visit) -> Result<String, Failure> {
         return Err(Failure::new(Reason::Denied, "the audit trail needs the role `admin`"));
     }
     let before = BASE64_URL_SAFE_NO_PAD.decode(visit.parameters.text("before"));
-    let before = before.map_err(|_| Failure::new(Reason::Invalid, "the link to this page was cut off"))?;
+    let cut_off = || Failure::new(Reason::Invalid, "the link to this page was cut off");
+    let before = before.map_err(|_| cut_off())?;
     let (is_first, request) = (before.is_empty(), v1::ListAuditRequest { page_token: before.into(), limit: PAGE_ENTRIES });
-    let page = audit::list(&visit.browser.core, request, &grants).await?;
+    let page = audit::list(&visit.browser.core, request, &grants).await;
+    let page = page.map_err(|failure| if failure.reason() == Reason::Invalid { cut_off() } else { failure })?;
     let older = BASE64_URL_SAFE_NO_PAD.encode(page.next_page_token);
     Ok(render(&AuditPage { frame: &visit.frame, entries: &page.entries, is_first, older }))
 }

@@ -25,8 +25,7 @@ pub(super) fn of(id: &PersistenceId, stored: &StoredEvent) -> Vec<Note> {
     if stored.repair.replaced && stored.repair.withheld {
         notes.push(Note { label: "Replaced", text: "An operator has changed its content.", command: String::new() });
     } else if stored.repair.replaced {
-        let text = "An operator has changed its content. Unless a purge has erased the original, this prints it and puts its \
-                    payload back:";
+        let text = "An operator has changed its content. Unless a purge has erased the original, this puts its payload back:";
         let (file, sha256) = (format!("--file original-{number}.bin"), sha256_hex(&stored.event.payload.bytes));
         let save = command(&format!("show --original {file}"));
         let restore = command(&format!("replace {file} --expect-sha256 {sha256}"));

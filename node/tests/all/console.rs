@@ -292,6 +292,7 @@ async fn bad_addresses_get_an_explanation() {
         ("/snapshot?id=a&number=".to_owned(), 400, "names no sequence number"),
         ("/event?id=a&number=1&hex=tr".to_owned(), 200, "Event 1"),
         ("/journal?id=a&to=".to_owned(), 200, "data-number"),
+        ("/audit?before=AAAA".to_owned(), 400, "was cut off"),
         ("/jour".to_owned(), 404, "no page at this address"),
         ("/journals/a/b".to_owned(), 404, "href=\"../../assets/console.css"),
         ("/journal?id=+".to_owned(), 400, "The persistence id is blank."),

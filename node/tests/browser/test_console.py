@@ -105,6 +105,7 @@ class Journals(Console):
         self.open_journal("tail")
         self.append("tail", "second")
         expect(self.events.locator(".preview")).to_have_text(["second", "first"])
+        expect(self.page.get_by_role("link", name="Older")).to_be_hidden()
 
         self.page.get_by_role("button", name="Live").click()
         self.append("tail", "third")
@@ -125,6 +126,7 @@ class Journals(Console):
         expect(self.events.locator(".sequence")).to_have_text([str(number) for number in range(200, 175, -1)])
         self.cluster.cairn("journal", "delete-to", "tail", "198", "--permanent")
         expect(self.events.locator(".sequence")).to_have_text(["200", "199"])
+        expect(self.page.get_by_role("link", name="Older")).to_be_hidden()
 
     def test_markup_stays_text(self) -> None:
         as_json = '{"<b>": "</code><img src=x onerror=alert(3)>"}'
