@@ -4,7 +4,7 @@
 //! handled up to its last row. The events of a journal without rows are handled if their rows can have been deleted. Any later one
 //! was committed late, or is not reached yet.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use cairn_machine::{PersistenceId, Position, SLICES, Slice, StoredEvent, Timesta
 
 use super::Subject;
 use super::ranges::{self, Key};
+use crate::import::key_of;
 use crate::migrate::schema::{STATE, STATE_DELETED};
 
 /// The default of R2DBC's `time-window`.
@@ -167,10 +168,17 @@ impl Progress {
         };
         let offset = Offset::new(ends.cluster_id(), firsts.iter().zip(ends.positions()).map(position).collect());
 
-        let (mut repeats, mut missed) = (0, None);
+        let (mut repeats, mut missed, mut behind) = (0, None, HashSet::new());
         let mut rest = request.after(SubscriptionOffset::from_bytes(&offset.to_bytes())?).start();
         while let Some(event) = rest.next().await? {
-            if let Some(first) = firsts[shard_of(&event)].as_ref().filter(|_| is_handled(&event) == Some(true)) {
+            let (is_handled, journal) = (is_handled(&event), key_of(&event.persistence_id));
+            if is_handled == Some(false) {
+                // A journal is handled in its own order, so its later events are not handled either, even if a clock was set back.
+                behind.insert(journal);
+            } else if let Some(first) = &firsts[shard_of(&event)]
+                && is_handled == Some(true)
+                && !behind.contains(&journal)
+            {
                 repeats += 1;
                 missed.get_or_insert_with(|| (first.persistence_id.clone(), first.stored.event.sequence_number.0));
             }
