@@ -54,8 +54,10 @@ pub(crate) fn begin(core: &Arc<Core>, founders: Vec<NodeInfo>, connector: Arc<dy
     let mut listed = settings.discovery.peer_addresses();
     listed.extend(settings.cluster.founders.iter().map(|founder| founder.peer_address.clone()));
     let is_sole_founder = settings.cluster.founders.len() == 1;
-    // A node that is still joining has no vote, and the exact id in the settings identifies the directory.
-    if listed.is_empty() || is_sole_founder || core.wait_reason.is_set() || settings.cluster.id == cluster_id {
+    // The exact id identifies the directory, as after a restore. With peers it may have been taken from there.
+    let is_identified = !settings.discovery.is_enabled() && settings.cluster.id == cluster_id;
+    // A node that is still joining has no vote.
+    if listed.is_empty() || is_sole_founder || is_identified || core.wait_reason.is_set() {
         return Box::pin(std::future::ready(()));
     }
     let own = listed.iter().filter(|address| **address == core.own.peer_address);
