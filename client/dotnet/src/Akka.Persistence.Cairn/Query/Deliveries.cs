@@ -165,7 +165,8 @@ internal sealed class Deliveries(QuerySettings settings)
         {
             null or NoOffset or Sequence { Value: 0 } => new CairnOffset(ByteString.Empty),
             CairnOffset ours => ours,
-            Sequence old when Lineage.IsForeign(old) => new CairnOffset((await ConvertAsync(old, cancellation).ConfigureAwait(false)).Offset),
+            Sequence old when Lineage.IsForeign(old) =>
+                new CairnOffset((await ConvertAsync(old, cancellation).ConfigureAwait(false)).Offset),
             _ => throw new InvalidOffsetException(
                 $"[{offset}] is not an offset of this query. With offset-type = opaque, use a CairnOffset that it emitted, or NoOffset"),
         };
