@@ -39,7 +39,8 @@ public sealed class MigrationTests(ITestOutputHelper output)
         var offset = long.Parse(converted.RootElement.GetProperty("akka_net_sequence").GetString()!, CultureInfo.InvariantCulture);
         var rest = await cairn.AllAsync(cairn.Queries.CurrentEventsByTag("numbers", new Sequence(offset)));
         Assert.Equal(all.Skip(150).Select(Facts), rest.Select(Facts));
-        Assert.Equal(rest.Select(Facts), (await cairn.AllAsync(cairn.Queries.CurrentEventsByTag("numbers", all[149].Offset))).Select(Facts));
+        var fromOldOffset = await cairn.AllAsync(cairn.Queries.CurrentEventsByTag("numbers", all[149].Offset));
+        Assert.Equal(rest.Select(Facts), fromOldOffset.Select(Facts));
         foreach (var id in Ids)
         {
             var counter = cairn.Sys.ActorOf(Props.Create(() => new Counter(id)));
