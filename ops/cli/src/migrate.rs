@@ -23,8 +23,8 @@ mod verify;
 use std::cell::Cell;
 
 use anyhow::Context;
-use cairn_client::{Cairn, Error, NewSnapshot};
-use cairn_machine::{Event, Origin, PersistenceId, SequenceNumber, StoredEvent};
+use cairn_client::{Cairn, Deletion, Error, NewSnapshot};
+use cairn_machine::{Criteria, Event, Origin, PersistenceId, SequenceNumber, StoredEvent};
 use futures::{Stream, TryStreamExt, stream};
 use indicatif::ProgressBar;
 use serde::Serialize;
@@ -187,16 +187,40 @@ impl Run<'_> {
             if pair.target.is_none() && !pair.source.snapshots.is_empty() {
                 journal.claim_as(self.source.writer.clone()).await?;
             }
-            for number in removed_snapshots(self.cairn, &pair).await? {
-                journal.delete_snapshot(number, None).await?;
-            }
-            let inputs = missing_deletion(self.cairn, &pair).await?;
+            let mut inputs = missing_deletion(self.cairn, &pair).await?;
             unmarked.update(|count| count + u64::from(!inputs.is_empty() && pair.source.deleted_to.0 == 0));
+            if pair.source.exists {
+                for number in removed_snapshots(self.cairn, &pair).await? {
+                    journal.delete_snapshot(number, None).await?;
+                }
+            } else {
+                // A durable state gets its last revision here, and `delete_missing` does the rest.
+                inputs.retain(|input| matches!(input, Input::Write(_)));
+            }
             anyhow::Ok(stream::iter(inputs.into_iter().map(Ok)))
         };
         let inputs = journals.pairs(self.cairn).await?.map_ok(prepare).try_buffered(READS_MAX).try_flatten();
         self.import(inputs, None, bar).await.context("apply the deletions")?;
+        if self.survey.account.missing_journals_deleted > 0 {
+            let all = journals.pairs(self.cairn).await?;
+            all.try_for_each_concurrent(READS_MAX, |pair| self.delete_missing(pair))
+                .await
+                .context("delete the missing journals")?;
+        }
         Ok(unmarked.get())
+    }
+
+    /// Empties a journal that the source lacks. The operator decided that, so it goes into the audit trail.
+    async fn delete_missing(&self, pair: Pair) -> anyhow::Result<()> {
+        let Some(listing) = pair.target.as_ref().filter(|_| !pair.source.exists) else { return Ok(()) };
+        let maintenance = self.cairn.maintenance();
+        if listing.snapshots > 0 {
+            maintenance.delete_snapshots(&pair.id, Criteria::LATEST, false).await?;
+        }
+        if let Some(Input::Deletion(marks)) = missing_deletion(self.cairn, &pair).await?.pop() {
+            maintenance.delete_events(&pair.id, marks.removed_to, Deletion::Permanent, false).await?;
+        }
+        Ok(())
     }
 
     /// Returns how many were new or changed.

@@ -10,18 +10,17 @@ use crate::global_options::GlobalOptions;
 use crate::migrate::connection::{explain, parse_url};
 use crate::migrate::migrate;
 use crate::migrate::source::Source;
-use crate::migrate::survey::dry_run;
+use crate::migrate::survey::{disorder, dry_run};
 use crate::migrate::tables::TableNames;
 use crate::output::eprint_line;
 
-const HELP: &str = "Run it again to copy what is new. Only the last run needs the application to be
-stopped. PGPASSWORD and most PG* variables apply. See ops/docs/migration.md.";
+const HELP: &str = "Run it again to copy what is new. PG* variables apply. See ops/docs/migration.md";
 
 /// Subcommands of `cairn migrate`.
 #[derive(Debug, Subcommand)]
 pub enum MigrateCommand {
     /// Copy the tables of a persistence plugin, and compare both sides.
-    #[command(after_help = HELP, help_template = "{about}\n{usage-heading} {usage}\n{all-args}{after-help}")]
+    #[command(arg = super::audit::reason().help_heading(None), after_help = HELP, help_template = "{about}\n{usage-heading} {usage}\n{all-args}{after-help}")]
     #[command(mut_args = |flag| match flag.get_id().as_str() { "leave_out" | "tag_separator" => flag.hide(false), _ => flag })]
     Postgres {
         /// postgres://USER@HOST:PORT/DATABASE
@@ -80,9 +79,7 @@ async fn copy(url: &str, tables: &TableNames, deletes_missing: bool, options: &G
         return Err(ExitError::new(Exit::Rejected, message).into());
     }
     if migrated.out_of_order > 0 {
-        let message = "the source has gained events before some that were already copied, so a projection could miss them; \
-                       stop the application, and migrate into an empty cluster";
-        return Err(ExitError::new(Exit::Rejected, message).into());
+        return Err(disorder().into());
     }
     printed
 }

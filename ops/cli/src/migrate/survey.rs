@@ -12,7 +12,7 @@ use super::journals::{Journals, Pair};
 use super::obstacles::Obstacles;
 use super::schema::Layout;
 use super::source::Source;
-use super::{READS_MAX, missing_deletion, rows};
+use super::{READS_MAX, missing_deletion, recorded_sources, rows};
 use crate::exit::{Exit, ExitError};
 use crate::import::{Input, Observer};
 
@@ -32,7 +32,7 @@ pub struct Account {
     /// Journals whose first events are deleted, and that have no snapshot to cover them.
     journals_without_snapshot: u64,
     /// Journals of earlier runs whose rows are all gone.
-    missing_journals_deleted: u64,
+    pub(super) missing_journals_deleted: u64,
     /// Events of earlier runs that readers no longer see.
     events_deleted: u64,
     /// Events of earlier runs that are removed, whether or not they were deleted before.
@@ -85,6 +85,9 @@ pub async fn dry_run(source: &Source, cairn: &Cairn, deletes_missing: bool) -> a
     let mut journals = Journals::open(source, &obstacles).await?;
     let Survey { account, journals, .. } =
         survey(source, cairn, &mut journals, deletes_missing, &obstacles, &ProgressBar::hidden()).await?;
+    if recorded_sources(cairn).await?.iter().any(|info| info.source.name == source.writer && info.disorder_from.is_some()) {
+        obstacles.report(disorder())?;
+    }
     let mut reader = source.reader().await?;
     // Any order will do, and a sort would write the payloads to the database's disk.
     let (all, unsorted) = (|| i64::MIN + 1..=i64::MAX, "NULL::int4");
@@ -98,6 +101,13 @@ pub async fn dry_run(source: &Source, cairn: &Cairn, deletes_missing: bool) -> a
         obstacles: obstacles.count.get(),
         exit: obstacles.exit.get(),
     })
+}
+
+/// The error of every run since one stored a row out of order.
+pub fn disorder() -> ExitError {
+    let message = "the source has gained events before some that were already copied, so a projection could miss them; \
+                   stop the application, and migrate into an empty cluster";
+    ExitError::new(Exit::Rejected, message)
 }
 
 /// Changes nothing, so a refusal comes before the first write.

@@ -262,6 +262,7 @@ fn event_that_appears_below_copied_ones_fails_the_run() {
     sides.migrate(&[]).ok();
     sides.sql("INSERT INTO event_journal (ordering, persistence_id, sequence_number) VALUES (0, 'late', 1)");
     assert_fails(&sides.migrate(&[]), 4, "gained events before");
+    assert_fails(&sides.migrate(&["--dry-run"]), 4, "gained events before");
 }
 
 #[test]

@@ -192,7 +192,11 @@ fn dry_run_counts_what_a_run_deletes() {
     assert!(dry.err.contains("\"gone\": --delete-missing would delete 2 event(s) and 2 snapshot(s)"), "{dry:?}");
     assert_has(&dry.json(), &deletions);
     assert_eq!(sides.query(&[]), "gone/1 gone/5 kept/1 kept/2 kept/3 state/3");
-    assert_has(&sides.migrate(&["--delete-missing"]).json(), &deletions);
+    let audited = |id| sides.lines(&["-o", "json", "audit", "ls", id]);
+    assert!(audited("gone").is_empty());
+    assert_has(&sides.migrate(&["--delete-missing", "--reason", "erased"]).json(), &deletions);
+    assert_eq!(["gone", "state", "kept"].map(|id| audited(id).len()), [2, 1, 0]);
+    assert_eq!(audited("state")[0]["reason"], "erased");
     assert_eq!(sides.query(&[]), "kept/3 state/4");
     let nothing =
         json!({"missing_journals_deleted": 0, "events_deleted": 0, "events_deleted_permanently": 0, "snapshots_deleted": 0});
