@@ -19,6 +19,7 @@ mod origin;
 pub mod payload;
 mod sign_in;
 mod storage;
+pub mod times;
 mod views;
 
 use std::sync::atomic::{AtomicBool, Ordering};

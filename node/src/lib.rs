@@ -50,7 +50,7 @@ pub mod internals {
 
     pub use crate::access::{CONSOLE_KEY_FILE, token_hash};
     pub use crate::backup::restore;
-    pub use crate::console::payload;
+    pub use crate::console::{payload, times};
     pub use crate::core::components::{
         BackupReplica, CairnDiscovery, DiscoveryRules, LogOpening, LogRunner, OnRuntime, OnThread, WrapBackupReplica,
     };

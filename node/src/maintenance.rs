@@ -17,7 +17,7 @@ mod usage;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_api::v1::{self, Failure};
-use cairn_machine::{JournalSummary, SequenceNumber, Skipped};
+use cairn_machine::{Event, Head, JournalSummary, SequenceNumber, Skipped};
 use cairn_storage::store::Replay;
 use futures::future::try_join_all;
 use tokio::time::Instant;
@@ -26,6 +26,8 @@ use crate::core::Core;
 
 const PAGE_EVENTS: usize = 4_096;
 const PAGE_BYTES: usize = 1024 * 1024;
+/// The adapter manifests with which the clients store durable states.
+const DURABLE_STATE: [&str; 2] = ["cairn.state", "cairn.state.deleted"];
 
 /// What a scan has read so far.
 #[derive(Default)]
@@ -62,4 +64,9 @@ fn stored_events(journal: &JournalSummary, from: SequenceNumber) -> Replay {
         skipped: Skipped::Included,
         ..Replay::ALL
     }
+}
+
+/// Whether an event is the present revision of a durable state.
+fn is_present_state(head: &Head, event: &Event) -> bool {
+    event.sequence_number == head.highest && DURABLE_STATE.contains(&&*event.adapter_manifest)
 }

@@ -7,6 +7,8 @@ use axum::http::Uri;
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::{TimeRange, Timestamp};
 
+use super::times::{self, Purpose};
+
 pub(super) struct Parameters(BTreeMap<String, String>);
 
 impl Parameters {
@@ -39,15 +41,15 @@ impl Parameters {
         digits.parse().map(Some).map_err(invalid)
     }
 
-    /// The times from a date or time on. One without an offset is in UTC, as the pages print it.
-    pub(super) fn since(&self, name: &str) -> Result<TimeRange, Failure> {
+    /// The times from a date, time or age on. One without an offset is in UTC, as the pages print it.
+    pub(super) fn since(&self, name: &str, now: Timestamp) -> Result<TimeRange, Failure> {
         let text = trim(self.text(name));
         if text.is_empty() {
             return Ok(TimeRange::ALL);
         }
-        let time = text.parse::<jiff::Timestamp>().or_else(|_| jiff::tz::Offset::UTC.to_timestamp(text.parse()?));
-        let invalid = |_| Failure::new(Reason::Invalid, format!("“{text:.40}” is not a time; use one such as 2026-03-31 14:30"));
-        Ok(TimeRange::between(Some(Timestamp(time.map_err(invalid)?.as_microsecond())), None))
+        let period = times::time(text, Purpose::Page, now);
+        let period = period.map_err(|why| Failure::new(Reason::Invalid, format!("“{text:.40}” is not a time: {why}")))?;
+        Ok(TimeRange::between(Some(period.times().since), None))
     }
 }
 

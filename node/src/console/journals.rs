@@ -163,7 +163,7 @@ pub(super) async fn events(visit: &Visit) -> Result<String, Failure> {
     let (mut from, mut to) = (parameters.number("from")?, parameters.number("to")?);
     let journal = visit.browser.journal(parameters.id()?).await?;
     let (mut at, mut too_late, mut mistake, mut typed_number, mut typed_time) = (None, None, None, "", "");
-    match (parameters.number("at"), parameters.since("time")) {
+    match (parameters.number("at"), parameters.since("time", visit.browser.core.clock.now())) {
         (Ok(Some(number)), _) => at = Some(number),
         (Err(failure), _) => (mistake, typed_number) = (Some(visit.mistake(&failure)), parameters.text("at")),
         (Ok(None), Err(failure)) => (mistake, typed_time) = (Some(visit.mistake(&failure)), parameters.text("time")),
@@ -288,7 +288,7 @@ struct TagPage<'a> {
 pub(super) async fn tagged(visit: &Visit) -> Result<String, Failure> {
     let Visit { browser, frame, parameters, .. } = visit;
     let (mut tag, is_first) = (parameters.text("tag"), parameters.text("after").is_empty());
-    let (since, times) = (trim(parameters.text("since")), parameters.since("since"));
+    let (since, times) = (trim(parameters.text("since")), parameters.since("since", visit.browser.core.clock.now()));
     let mistake = times.as_ref().err().map(|failure| visit.mistake(failure));
     let Some(times) = times.ok().filter(|_| !tag.is_empty()) else {
         return Ok(render(&TagPage { frame, tag, since, is_first: true, events: Vec::new(), next: None, mistake }));

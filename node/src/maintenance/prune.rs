@@ -2,6 +2,7 @@
 //!
 //! Invariants
 //! - A journal loses only whole atomic writes, all before its first event that must be kept.
+//! - An unknown time is not old, and no flag deletes the present revision of a durable state.
 //! - Snapshots and consumer groups are read anew for each page of journals, after a read barrier.
 
 use cairn_api::v1::{self, Failure, Reason};
@@ -12,7 +13,7 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::time::Instant;
 
 use super::usage::Usage;
-use super::{Progress, catch_up, stored_events};
+use super::{Progress, catch_up, is_present_state, stored_events};
 use crate::access::Visible;
 use crate::consume::unacknowledged::Unacknowledged;
 use crate::core::audit::time_text;
@@ -24,9 +25,11 @@ const JOURNALS_IN_FLIGHT: usize = 64;
 /// In a repeated run, most journals keep their first event.
 const FIRST_PAGE_EVENTS: usize = 16;
 
-/// Why an event that is old enough remains.
+/// Why an event that is not too young remains.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum KeptFor {
+    State,
+    UnknownTime,
     Snapshot,
     Consumer,
 }
@@ -60,11 +63,12 @@ impl Prune {
 
     /// What it deletes, for the audit trail.
     pub(crate) fn describe(&self) -> String {
-        let v1::PruneRequest { all_journals, ignore_snapshots, ignore_consumers, .. } = self.request;
+        let v1::PruneRequest { all_journals, ignore_snapshots, ignore_consumers, include_undated, .. } = self.request;
         let flags = [
             (all_journals, ", all journals"),
             (ignore_snapshots, ", ignoring snapshots"),
             (ignore_consumers, ", ignoring consumers"),
+            (include_undated, ", including undated events"),
         ];
         format!(
             "events before {}{}",
@@ -86,6 +90,8 @@ impl Prune {
                 pruned.journals += 1;
                 pruned.journals_kept_for_snapshots += u64::from(kept_for == Some(KeptFor::Snapshot));
                 pruned.journals_kept_for_consumers += u64::from(kept_for == Some(KeptFor::Consumer));
+                pruned.journals_kept_for_states += u64::from(kept_for == Some(KeptFor::State));
+                pruned.journals_kept_as_undated += u64::from(kept_for == Some(KeptFor::UnknownTime));
             }
         }
         Ok(v1::Pruned { deleted: Some(deleted.named(String::new())), ..pruned })
@@ -148,8 +154,13 @@ impl Prune {
                 if stored.write_first > seen.to {
                     cut = Cut { ..seen };
                 }
-                if stored.timestamp >= self.before {
+                let is_dated = stored.timestamp.is_known();
+                if is_dated && stored.timestamp >= self.before {
                     return Ok(cut);
+                } else if is_present_state(&journal.head, &stored.event) && !stored.deleted {
+                    return Ok(Cut { kept_for: Some(KeptFor::State), ..cut });
+                } else if !is_dated && !self.request.include_undated {
+                    return Ok(Cut { kept_for: Some(KeptFor::UnknownTime), ..cut });
                 } else if stored.event.sequence_number > covered_to {
                     return Ok(Cut { kept_for: Some(KeptFor::Snapshot), ..cut });
                 } else if awaited.contains(stored) {

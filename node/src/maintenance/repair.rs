@@ -6,13 +6,17 @@
 use cairn_api::v1::repair_request::Change;
 use cairn_api::v1::replacement::NewMetadata;
 use cairn_api::v1::{self, Failure, Reason};
+use cairn_api::wire::event::atomic_write_len;
+use cairn_machine::limits::ATOMIC_WRITE_BYTES_MAX;
 use cairn_machine::{
     AtomicWrite, Command, Criteria, EventContent, Head, PersistenceId, Repair, Revise, Revision, SequenceNumber, StoredEvent,
+    check_size,
 };
 use cairn_storage::StoreError;
 use cairn_storage::store::RepairedWrite;
 use tokio::time::Instant;
 
+use super::is_present_state;
 use crate::access::sha256_hex;
 use crate::core::Core;
 use crate::core::audit::{self, Author};
@@ -22,8 +26,8 @@ use crate::write::forwarding::Routing;
 
 const SNAPSHOTS_LISTED_MAX: usize = 100;
 const SHA256_DIGITS: usize = 64;
-/// The adapter manifests with which the clients store durable states.
-const DURABLE_STATE: [&str; 2] = ["cairn.state", "cairn.state.deleted"];
+/// How the id of an importer starts.
+const IMPORTER: &str = "cairn-import-";
 
 /// An authorized call on one journal.
 pub(crate) struct Call<'a> {
@@ -81,14 +85,21 @@ impl Call<'_> {
                     return Err(Failure::new(Reason::Unsafe, message));
                 }
                 check_revisions(&head, request.revisions)?;
-                if change == Change::Skip(true) && number == head.highest && DURABLE_STATE.contains(&&*old.adapter_manifest) {
+                if change == Change::Skip(true) && is_present_state(&head, &write[index].event) {
                     let message =
                         "the event is the present revision of a durable state, which could then not be updated; replace it";
                     return Err(Failure::new(Reason::Unsafe, message));
                 }
+                if change == Change::Skip(false) && repair.content.is_none() && is_placeholder(&write[index]) {
+                    let message = "the event only keeps its number used, because the file that was imported lacked its content; \
+                                   give it one with `cairn journal replace` first";
+                    return Err(Failure::new(Reason::Unsafe, message));
+                }
                 if matches!(change, Change::Replace(_)) {
                     // Otherwise readers could not receive the write, nor an import store it.
-                    AtomicWrite::new(&Vec::from_iter(write.into_iter().map(|stored| stored.event)))?;
+                    let events = Vec::from_iter(write.into_iter().map(|stored| stored.event));
+                    AtomicWrite::new(&events)?;
+                    check_size("bytes of an atomic write", atomic_write_len(&events), ATOMIC_WRITE_BYTES_MAX)?;
                 }
                 if !request.dry_run && !self.revise(&head, Revision::Repair(repair), action, &detail).await? {
                     continue;
@@ -180,6 +191,11 @@ impl Call<'_> {
         let is_replayed = head.deleted_to.0 < next && found.is_some_and(|found| found.write.first.0 <= next);
         Ok((page.snapshots.iter().map(|snapshot| snapshot.sequence_number.to_wire()).collect(), is_replayed))
     }
+}
+
+/// Whether an import made the event up, to raise its journal's highest sequence number.
+fn is_placeholder(stored: &StoredEvent) -> bool {
+    stored.writer.as_str().starts_with(IMPORTER) && EventContent::of(&stored.event) == EventContent::default()
 }
 
 fn checked(change: Option<Change>) -> Result<Change, Failure> {

@@ -14,8 +14,9 @@ pub(super) struct Usage {
     pub journals: u64,
     pub events: u64,
     deleted_events: u64,
+    undated_events: u64,
     pub bytes: u64,
-    /// The oldest and the newest time.
+    /// The oldest and the newest known time.
     times: Option<(i64, i64)>,
 }
 
@@ -24,14 +25,16 @@ impl Usage {
         let (event, size) = (&stored.event, |payload: &Payload| payload.bytes.len() + payload.manifest.len());
         let tags: usize = event.tags.iter().map(String::len).sum();
         let bytes = size(&event.payload) + event.metadata.as_ref().map_or(0, size) + event.adapter_manifest.len() + tags;
-        let times = Some((stored.timestamp.0, stored.timestamp.0));
-        Self { journals: 0, events: 1, deleted_events: stored.deleted.into(), bytes: bytes as u64, times }
+        let times = stored.timestamp.is_known().then_some((stored.timestamp.0, stored.timestamp.0));
+        let (deleted_events, undated_events) = (stored.deleted.into(), times.is_none().into());
+        Self { journals: 0, events: 1, deleted_events, undated_events, bytes: bytes as u64, times }
     }
 
     pub(super) fn add(&mut self, other: Self) {
         self.journals += other.journals;
         self.events += other.events;
         self.deleted_events += other.deleted_events;
+        self.undated_events += other.undated_events;
         self.bytes += other.bytes;
         self.times = self.times.into_iter().chain(other.times).reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)));
     }
@@ -42,9 +45,9 @@ impl Usage {
     }
 
     pub(super) fn named(self, name: String) -> v1::Usage {
-        let (Self { journals, events, deleted_events, bytes, .. }, (oldest_micros, newest_micros)) =
+        let (Self { journals, events, deleted_events, undated_events, bytes, .. }, (oldest_micros, newest_micros)) =
             (self, self.times.unwrap_or_default());
-        v1::Usage { name, journals, events, deleted_events, bytes, oldest_micros, newest_micros }
+        v1::Usage { name, journals, events, deleted_events, undated_events, bytes, oldest_micros, newest_micros }
     }
 }
 

@@ -150,3 +150,13 @@ async fn prune_keeps_what_a_group_has_not_acknowledged_or_has_parked() {
     assert_eq!(consumers::until_finished(&cluster).await.deleted_events, 0);
     assert_eq!(prune(&cairn, v1::PruneRequest { ignore_consumers: true, ..request }).await, (2, 0, 0));
 }
+
+#[tokio::test]
+async fn event_without_a_time_lags_only_since_the_group_read_it() {
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
+    cluster.journal(1).import(crate::import::import_request("a", 1, 0)).await.expect("is stored");
+    consumers::create(&cluster, GroupSettings::default()).await;
+    let (cairn, _member) = (client_of(cluster.node(1)).await, Member::join(&cluster, 1, 0).await);
+    let lag = eventually("the event lags", async || Some(cairn.groups().await.ok()?[0].lag_millis).filter(|lag| *lag > 0)).await;
+    assert!(lag < 86_400_000, "{lag}");
+}

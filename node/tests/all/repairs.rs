@@ -110,6 +110,11 @@ async fn guards_refuse_a_repair_and_only_changes_are_recorded() {
     for invalid in [request("a", 2, payload(big)), request("a", 0, payload("")), request("a", 2, empty), guarded("3fc4")] {
         assert!(matches!(maintenance.repair(invalid).await, Err(Error::Invalid { .. })));
     }
+    // It would fit as it is stored, but not as an import sends it.
+    write(&cluster, "many", (1..=1_000).map(|number| event(number, b""))).await;
+    let manifests = 1_000 * event(1, b"").payload.map_or(0, |payload| payload.manifest.len());
+    let unimportable = request("many", 1, payload(vec![0; ATOMIC_WRITE_BYTES_MAX - manifests - 6_000]));
+    assert!(matches!(maintenance.repair(unimportable).await, Err(Error::Invalid { .. })));
     assert!(matches!(maintenance.repair(guarded(&"0".repeat(64))).await, Err(Error::Unsafe { .. })));
     let planned = maintenance.repair(v1::RepairRequest { dry_run: true, ..guarded(SHA256) }).await.expect("plans");
     assert!(planned.changed && planned.old_sha256 == SHA256 && replay(&cairn).await == before);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cairn_node::internals::times;
 use clap::Args;
 
 use crate::client::credentials::Credentials;
@@ -52,7 +53,7 @@ pub struct GlobalOptions {
         long,
         global = true,
         env = "CAIRN_DEADLINE",
-        value_parser = humantime::parse_duration,
+        value_parser = times::duration,
         default_value = DEFAULT_DEADLINE,
         value_name = "DURATION",
         hide_env = true,
@@ -81,7 +82,7 @@ pub struct GlobalOptions {
 
 /// The default of `--deadline`.
 pub fn default_deadline() -> Duration {
-    humantime::parse_duration(DEFAULT_DEADLINE).expect("it is a duration")
+    times::duration(DEFAULT_DEADLINE).expect("it is a duration")
 }
 
 impl GlobalOptions {

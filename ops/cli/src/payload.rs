@@ -22,7 +22,7 @@ pub struct Content {
     #[serde(flatten)]
     data: Data,
     /// `json`, `cbor`, `text` or `binary`.
-    format: &'static str,
+    pub format: &'static str,
     /// `gzip` if `format` and `decoded` describe the decompressed bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     compression: Option<&'static str>,

@@ -43,10 +43,10 @@ impl TimeRange {
         Self { since: time, until: time }
     }
 
-    /// Whether `time` is in the range.
+    /// Whether `time` is in the range. An unknown time is not old, so a range with only an upper bound does not have it.
     #[must_use]
     pub fn contains(self, time: Timestamp) -> bool {
-        self.since <= time && time <= self.until
+        self.since <= time && time <= self.until && (time.is_known() || self == Self::ALL || self.since != Self::ALL.since)
     }
 
     /// Whether some time is in both ranges.

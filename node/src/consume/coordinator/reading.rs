@@ -189,6 +189,10 @@ impl<'a> Reading<'a> {
                     _ => BUSY_POLL_PAUSE,
                 };
         }
+        // An event whose time is unknown lags from now on.
+        for (_, event) in page.events.iter_mut().filter(|(_, event)| !event.timestamp.is_known()) {
+            event.timestamp = self.reader.core.clock.now();
+        }
         dispatcher.add_page(shard, page.events, page.reached, started);
     }
 }

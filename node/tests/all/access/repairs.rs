@@ -1,6 +1,9 @@
 //! Repairs and the audit trail with access control.
 
+use cairn_api::Freshness;
 use cairn_api::v1::{self, Reason};
+use cairn_testkit::{replay_request, stored_event};
+use prost::Message;
 
 use super::{ROOT, Secured, policy};
 use crate::repairs::{payload, request};
@@ -55,6 +58,33 @@ async fn console_shows_the_content_of_a_skipped_event_only_to_an_admin() {
             let page = secured.page(path, &format!("Authorization: Bearer {token}")).await;
             page.assert(200, "skip --undo");
             assert_eq!(["secret", "sha256"].map(|text| page.body.contains(text)), [is_admin; 2], "{token}: {}", page.body);
+        }
+    }
+}
+
+#[tokio::test]
+async fn content_of_a_skipped_event_needs_admin() {
+    let secured = Secured::start(1, 1, &policy(PRINCIPALS)).await;
+    secured.seed("a", 1).await;
+    secured.unary::<()>(ROOT, "Maintenance/Repair", &request("a", 1, v1::repair_request::Change::Skip(true))).await.unwrap();
+    let read = v1::ReadRequest { persistence_id: "a".into(), include_skipped: true, ..Default::default() };
+    let subscribe = v1::SubscribeRequest { current: true, include_skipped: true, ..Default::default() };
+    let replay = v1::ReplayRequest { include_skipped: true, ..replay_request("a", Freshness::Strong.into()) };
+    let kind = Some(v1::pipeline_request::request::Kind::Replay(replay.clone()));
+    let inline = v1::PipelineRequest { requests: vec![v1::pipeline_request::Request { request_id: 1, kind }] };
+    for (token, content) in [("reading", "a"), ("writer", "")] {
+        let read: v1::ReadResponse = secured.unary(token, "Streams/Read", &read).await.unwrap();
+        let subscribed: v1::SubscribeResponse = secured.unary(token, "Streams/Subscribe", &subscribe).await.unwrap();
+        let replayed: v1::ReplayResponse = secured.unary(token, "Journal/Replay", &replay).await.unwrap();
+        let mut inline: v1::PipelineResponse = secured.unary(token, "Journal/Pipeline", &inline).await.unwrap();
+        let Some(v1::pipeline_response::response::Kind::Short(short)) = inline.responses.remove(0).kind else {
+            panic!("{token}")
+        };
+        let inline = v1::ReplayResponse::decode(short.messages[0].clone()).unwrap();
+        let streamed = [&read.events[0], subscribed.events[0].event.as_ref().unwrap()].map(stored_event);
+        for stored in streamed.into_iter().chain([replayed, inline].map(|page| page.events.decode().unwrap().remove(0))) {
+            assert_eq!((stored.repair.skipped, stored.repair.withheld), (true, content.is_empty()), "{token}");
+            assert_eq!(stored.event.payload.bytes, content, "{token}");
         }
     }
 }

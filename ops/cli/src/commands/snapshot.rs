@@ -125,10 +125,10 @@ pub struct Bounds {
     /// Highest sequence number.
     #[arg(long, value_name = "N")]
     to: Option<u64>,
-    /// Earliest timestamp (Unix ms, or date in UTC).
+    /// Earliest timestamp: a time, date or age.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = times::since)]
     since: Option<i64>,
-    /// Latest timestamp (Unix ms, or date in UTC).
+    /// Latest timestamp: a time, date or age.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = times::until)]
     until: Option<i64>,
 }
@@ -151,7 +151,8 @@ impl Bounds {
         Criteria {
             sequence_number_min: number(self.from),
             sequence_number_max: self.to.map_or(SequenceNumber::MAX, number),
-            timestamp_min: self.since.unwrap_or(i64::MIN),
+            // A timestamp of 0 or less is unknown, which is not old.
+            timestamp_min: self.since.unwrap_or(if self.until > Some(0) { 1 } else { i64::MIN }),
             timestamp_max: self.until.unwrap_or(i64::MAX),
         }
     }

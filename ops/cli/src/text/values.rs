@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use base64::{DecodeError, Engine, alphabet};
 use bytesize::ByteSize;
+use cairn_node::internals::times;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -55,8 +56,8 @@ pub fn bytes(text: &str) -> Result<u64, String> {
 
 /// Parses a duration with a unit, such as `10s` or `1h 30m`, to milliseconds.
 pub fn milliseconds(text: &str) -> Result<u64, String> {
-    // In lowercase, because the parser takes `M` for months.
-    let duration = humantime::parse_duration(&text.trim().to_lowercase()).ok();
+    // No setting is months long, so `M` is minutes.
+    let duration = times::duration(&text.to_lowercase()).ok();
     duration
         .filter(|duration| duration.subsec_nanos() % 1_000_000 == 0)
         .and_then(|duration| duration.as_millis().try_into().ok())

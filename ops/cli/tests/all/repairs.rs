@@ -126,6 +126,20 @@ fn skipped_events_are_counted_and_pruned() {
 }
 
 #[test]
+fn json_is_replaced_by_something_else_only_by_force() {
+    let (_dir, cluster) = start();
+    run(&cluster, r#"journal append a {"n":1} {"n": {"n":3}"#).ok();
+    for number in [1, 2] {
+        let refused = run(&cluster, &format!("journal replace a {number} --text {{n:2}}"));
+        assert!(refused.code == 3 && refused.err.contains("column 2") && refused.err.contains("--force"), "{refused:?}");
+    }
+    for change in ["1 --text gone --force", r#"2 --text {"n":2}"#, "3 --text text --serializer-id 20"] {
+        run(&cluster, &format!("journal replace a {change}")).ok();
+    }
+    assert_eq!(texts(&cluster, "a"), ["gone", r#"{"n":2}"#, "text"]);
+}
+
+#[test]
 fn mistakes_change_nothing() {
     let (_dir, cluster) = start();
     run(&cluster, "journal append a one").ok();

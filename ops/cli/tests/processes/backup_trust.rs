@@ -109,7 +109,7 @@ fn time_of_an_event_selects_the_state_before_it_and_unclear_times_are_refused() 
     }
     refused(archive.run(&["backup", "run", "--keep", "6m", "--to"]), 2, "minutes or months");
     let unused = cluster.dir.join("unused");
-    for future in [&format!("{micros}000"), "9000-01-01", "9000-01-01T00:00:00Z"] {
+    for future in [&format!("{micros}ms"), "9000-01-01", "9000-01-01T00:00:00Z"] {
         refused(archive.run(&["restore", "--data-dir", text(&unused), "--at", future, "--from"]), 3, "in the future");
     }
     assert_eq!(restored(&archive, &mut cluster, "micros", &["--at", &micros]), ["a"]);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::bail;
 use bytesize::ByteSize;
 use cairn_backup::{Agent, AgentSettings, Status};
+use cairn_node::internals::times;
 use clap::Args;
 use serde::Serialize;
 use tokio::net::TcpListener;
@@ -53,20 +54,15 @@ pub struct RunArguments {
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    // Minutes in a setting, and months to `humantime`.
-    if text.contains('M') {
-        return Err("write the unit in lowercase, such as 90min, 12h, 30d or 6months".to_owned());
-    }
-    let duration = humantime::parse_duration(text.trim()).map_err(|error| error.to_string())?;
-    if duration < INTERVAL_MIN { Err(format!("expected at least {INTERVAL_MIN:?}")) } else { Ok(duration) }
+    times::duration(text).and_then(not_too_short)
 }
 
 fn retention(text: &str) -> Result<Duration, String> {
-    // Other backup tools read `m` as months. Guessing wrong would prune an archive.
-    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit.eq_ignore_ascii_case("m")) {
-        return Err("`m` can mean minutes or months; write `min` or `months`, such as 90min or 6months".to_owned());
-    }
-    duration(text)
+    times::age(text).and_then(not_too_short)
+}
+
+fn not_too_short(duration: Duration) -> Result<Duration, String> {
+    if duration < INTERVAL_MIN { Err(format!("expected at least {INTERVAL_MIN:?}")) } else { Ok(duration) }
 }
 
 #[derive(Serialize)]

@@ -1,8 +1,11 @@
 //! `cairn journal prune`: permanently deletes the old events of many journals.
 
+use std::time::Duration;
+
 use bytesize::ByteSize;
 use cairn_client::v1;
 use cairn_machine::Timestamp;
+use cairn_node::internals::times;
 use clap::{ArgGroup, Args};
 use serde::Serialize;
 
@@ -11,11 +14,11 @@ use crate::client::cluster::connect;
 use crate::global_options::GlobalOptions;
 use crate::progress;
 use crate::text::times::time;
-use crate::text::values;
 
 pub const HELP: &str = "This cannot be undone; try --dry-run first. It is safe to repeat.\n\
                         By default it keeps the events that no snapshot covers, and those that a\n\
-                        consumer group has not acknowledged. It does not know other readers.";
+                        consumer group has not acknowledged. It does not know other readers.\n\
+                        It never deletes the present revision of a durable state.";
 
 /// Arguments of `cairn journal prune`.
 #[derive(Debug, Args)]
@@ -28,14 +31,17 @@ pub struct PruneArguments {
     #[arg(long, group = "journals")]
     all: bool,
     /// The least age of an event, such as 90d.
-    #[arg(long, value_name = "AGE", value_parser = age)]
-    older_than: u64,
+    #[arg(long, value_name = "AGE", value_parser = times::age)]
+    older_than: Duration,
     /// Also events that no snapshot covers.
     #[arg(long)]
     ignore_snapshots: bool,
     /// Also events that a group has not acknowledged.
     #[arg(long)]
     ignore_consumers: bool,
+    /// Also events whose time is unknown.
+    #[arg(long)]
+    include_undated: bool,
     /// Only report what it would delete.
     #[arg(long)]
     dry_run: bool,
@@ -44,15 +50,6 @@ pub struct PruneArguments {
 /// An unset shell variable must not select every journal.
 fn prefix(text: &str) -> Result<String, &'static str> {
     if text.is_empty() { Err("it is empty; for every journal, use --all") } else { Ok(text.to_owned()) }
-}
-
-/// Milliseconds. `6m` may mean six months, and taking it for minutes would delete nearly everything.
-fn age(text: &str) -> Result<u64, &'static str> {
-    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit.eq_ignore_ascii_case("m")) {
-        return Err("the unit `m` is ambiguous; write `min`, or days such as 180d");
-    }
-    let millis = values::milliseconds(text).ok().filter(|_| text.contains(char::is_alphabetic));
-    millis.ok_or("expected an age with its unit, such as 90d or 12h")
 }
 
 /// The field names are a stable interface.
@@ -64,16 +61,19 @@ struct PrunedView {
     deleted: UsageView,
     journals_kept_for_snapshots: u64,
     journals_kept_for_consumers: u64,
+    journals_kept_for_states: u64,
+    journals_kept_as_undated: u64,
 }
 
 pub(super) async fn run(arguments: &PruneArguments, options: &GlobalOptions) -> anyhow::Result<()> {
-    let &PruneArguments { ref prefix, all, older_than, ignore_snapshots, ignore_consumers, dry_run } = arguments;
+    let &PruneArguments { ref prefix, all, older_than, ignore_snapshots, ignore_consumers, include_undated, dry_run } = arguments;
     let request = v1::PruneRequest {
         persistence_id_prefix: prefix.clone().unwrap_or_default(),
         all_journals: all,
-        older_than_millis: Some(older_than),
+        older_than_millis: Some(older_than.as_micros().div_ceil(1_000).try_into().unwrap_or(u64::MAX)),
         ignore_snapshots,
         ignore_consumers,
+        include_undated,
         dry_run,
     };
     let maintenance = connect(options).await?.maintenance();
@@ -85,6 +85,8 @@ pub(super) async fn run(arguments: &PruneArguments, options: &GlobalOptions) -> 
         deleted: UsageView::of(pruned.deleted.unwrap_or_default()),
         journals_kept_for_snapshots: pruned.journals_kept_for_snapshots,
         journals_kept_for_consumers: pruned.journals_kept_for_consumers,
+        journals_kept_for_states: pruned.journals_kept_for_states,
+        journals_kept_as_undated: pruned.journals_kept_as_undated,
     };
     options.output.record_or_lines(&view, &view.lines())
 }
@@ -102,9 +104,15 @@ impl PrunedView {
         for (journals, which) in [
             (self.journals_kept_for_snapshots, "no snapshot covers"),
             (self.journals_kept_for_consumers, "a consumer group has not acknowledged; see `cairn consumer ls`"),
+            (self.journals_kept_for_states, "are the present revisions of durable states"),
         ] {
             lines.extend((journals > 0).then(|| format!("{journals} journal(s) keep old events that {which}.")));
         }
+        let (deleted, kept) = (self.deleted.undated_events, self.journals_kept_as_undated);
+        lines.extend((deleted > 0).then(|| format!("That includes {deleted} event(s) whose time is unknown.")));
+        lines.extend((kept > 0).then(|| {
+            format!("{kept} journal(s) keep events whose time is unknown. If those are old enough, pass --include-undated.")
+        }));
         lines
     }
 }

@@ -1,7 +1,7 @@
 //! `cairn journal query`: the events of many journals, with one offset to resume from.
 
 use cairn_client::{Error, Subscription, SubscriptionOffset};
-use cairn_machine::TimeRange;
+use cairn_machine::{TimeRange, Timestamp};
 use clap::Args;
 use serde::Serialize;
 
@@ -10,7 +10,7 @@ use crate::client::cluster::connect;
 use crate::global_options::GlobalOptions;
 use crate::output::{Format, Item, eprint_line};
 use crate::process::signals;
-use crate::text::times::{EventTimes, time};
+use crate::text::times::{EventTimes, note_undated, time};
 
 /// Footer of `cairn journal query --help`.
 pub const HELP: &str = "\
@@ -66,10 +66,16 @@ pub async fn run(arguments: &QueryArguments, options: &GlobalOptions) -> anyhow:
     let (mut progress, times) = (Progress::default(), arguments.times.range()?);
     let ended = signals::interruptible(async {
         let mut request = connect(options).await?.subscribe().prefix(arguments.prefix.as_str());
-        request = request.since(times.since).until(times.until).after(arguments.after.clone().unwrap_or_default());
         if let Some(tag) = &arguments.tag {
             request = request.tag(tag.as_str());
         }
+        if arguments.after.is_none() && !times.contains(Timestamp::UNKNOWN) {
+            let mut undated = request.clone().since(Timestamp::UNKNOWN).until(Timestamp::UNKNOWN).current().start();
+            if undated.next().await?.is_some() {
+                note_undated();
+            }
+        }
+        request = request.since(times.since).until(times.until).after(arguments.after.clone().unwrap_or_default());
         let events = if arguments.follow { request } else { request.current() }.start();
         progress.print(events, arguments.max.unwrap_or(u64::MAX), options.output).await
     })

@@ -4,7 +4,7 @@ use anyhow::{Context, anyhow};
 use cairn_api::Freshness;
 use cairn_api::readiness::NotReady;
 use cairn_client::{Error, Journal};
-use cairn_machine::{PersistenceId, SequenceNumber, ShardId, StoredEvent, TimeRange};
+use cairn_machine::{PersistenceId, SequenceNumber, ShardId, StoredEvent, TimeRange, Timestamp};
 use clap::Args;
 use futures::{Stream, StreamExt, TryStreamExt};
 
@@ -17,7 +17,7 @@ use crate::client::source::{Range, Source};
 use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
 use crate::output::{Format, eprint_line};
-use crate::text::times::EventTimes;
+use crate::text::times::{EventTimes, note_undated};
 
 /// Arguments of `cairn journal read`.
 #[derive(Debug, Args)]
@@ -125,6 +125,12 @@ pub async fn read(arguments: &ReadArguments, options: &GlobalOptions) -> anyhow:
     }
     if range.include_deleted {
         read = read.include_deleted();
+    }
+    if !times.contains(Timestamp::UNKNOWN) {
+        let mut undated = read.clone().since(Timestamp::UNKNOWN).until(Timestamp::UNKNOWN).limit(1).start();
+        if undated.next().await?.is_some() {
+            note_undated();
+        }
     }
     print(&persistence_id, read.start(), options.output).await
 }

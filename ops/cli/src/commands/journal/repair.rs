@@ -2,21 +2,22 @@
 
 use std::path::PathBuf;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use bytes::Bytes;
 use cairn_client::v1::repair_request::Change;
 use cairn_client::v1::replacement::NewMetadata;
-use cairn_client::{Error, Maintenance, StoredEvent, v1};
+use cairn_client::{Error, Maintenance, Payload, StoredEvent, v1};
 use cairn_machine::limits::ATOMIC_WRITE_BYTES_MAX;
 use clap::{ArgGroup, Args, value_parser};
 use encoding_rs::Encoding;
 use serde::Serialize;
+use serde::de::IgnoredAny;
 
 use crate::client::cluster::connect_for_upload;
 use crate::exit::ExitError;
 use crate::global_options::GlobalOptions;
 use crate::jsonl::format::PayloadText;
-use crate::payload::read_file;
+use crate::payload::{Content, read_file};
 use crate::text::values;
 
 pub const SKIP_HELP: &str = "The event stays stored, also after a purge, and its number stays used.\n\
@@ -71,6 +72,9 @@ pub struct ReplaceArguments {
     /// New metadata as in an export, or `none`.
     #[arg(long, group = "change", value_name = "JSON", value_parser = metadata)]
     metadata: Option<NewMetadata>,
+    /// Even if it is no longer JSON or CBOR.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     guards: Guards,
 }
@@ -152,8 +156,8 @@ pub(super) async fn replace(arguments: &ReplaceArguments, options: &GlobalOption
         new_metadata: metadata.clone(),
     };
     let maintenance = connect_for_upload(options).await?.maintenance();
-    if let (Some(data), None) = (&replacement.data, &guards.expect_sha256) {
-        check_nothing_is_lost(&maintenance, event, data, options).await?;
+    if let Some(data) = &replacement.data {
+        check_payload(&maintenance, arguments, data, options).await?;
     }
     let view = repair(&maintenance, event, Change::Replace(replacement), guards).await?;
     let mut lines = view.lines(["Replaced", "Would replace", "already has this content"], options);
@@ -172,17 +176,25 @@ pub(super) async fn replace(arguments: &ReplaceArguments, options: &GlobalOption
     options.output.record_or_lines(&view, &lines)
 }
 
-/// Only the original and the newest replacement are stored.
-async fn check_nothing_is_lost(
+/// Refuses a payload that the event's serializer could not read, or that would overwrite the only copy of a replacement.
+async fn check_payload(
     maintenance: &Maintenance,
-    event: &EventName,
+    ReplaceArguments { event, serializer_id, force, guards, .. }: &ReplaceArguments,
     data: &Bytes,
     options: &GlobalOptions,
 ) -> anyhow::Result<()> {
     let EventName { persistence_id, number } = event;
     let request = v1::InspectRequest { persistence_id: persistence_id.clone(), sequence_number: *number, original: false };
     let v1::InspectResponse { event, sha256, replaced, .. } = maintenance.inspect(request).await?;
-    if replaced && event.map(StoredEvent::try_from).transpose()?.is_some_and(|present| present.event.payload.bytes != data) {
+    let present = StoredEvent::try_from(event.context("the response has no event")?)?.event.payload;
+    if present.bytes == data {
+        return Ok(());
+    }
+    if !force && serializer_id.is_none_or(|id| id == present.serializer_id) {
+        check_format(&present, data)?;
+    }
+    // Only the original and the newest replacement are stored.
+    if replaced && guards.expect_sha256.is_none() {
         let show = options.suggest("journal show --file FILE", &[persistence_id, &number.to_string()]);
         let message = format!(
             "event {number} was replaced before, and its present payload would not be kept; save it with `{show}`, then pass \
@@ -191,6 +203,25 @@ async fn check_nothing_is_lost(
         return Err(Error::Unsafe { message }.into());
     }
     Ok(())
+}
+
+fn check_format(present: &Payload, data: &[u8]) -> Result<(), ExitError> {
+    let format_of = |bytes: &[u8]| Content::of(present.serializer_id, bytes).format;
+    let old = match format_of(&present.bytes) {
+        // The event that needs a repair is often JSON that was cut off.
+        "text" if matches!(present.bytes.trim_ascii_start(), [b'{', ..] | [b'[', b'{' | b'"', ..]) => "json",
+        format @ ("json" | "cbor") => format,
+        _ => return Ok(()),
+    };
+    if format_of(data) == old {
+        return Ok(());
+    }
+    let cause = serde_json::from_slice::<IgnoredAny>(data).err().filter(|_| old == "json").map(|error| format!(" ({error})"));
+    Err(ExitError::input(format!(
+        "the event is {}, but the new payload is not{}; correct it, or pass --force if its readers accept it; nothing was changed",
+        old.to_uppercase(),
+        cause.unwrap_or_default()
+    )))
 }
 
 pub(super) async fn skip(SkipArguments { event, undo, guards }: &SkipArguments, options: &GlobalOptions) -> anyhow::Result<()> {

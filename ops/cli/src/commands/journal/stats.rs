@@ -59,6 +59,7 @@ pub(super) struct UsageView {
     pub journals: u64,
     pub events: u64,
     deleted_events: u64,
+    pub undated_events: u64,
     pub bytes: u64,
     pub oldest: Option<String>,
     pub newest: Option<String>,
@@ -66,9 +67,18 @@ pub(super) struct UsageView {
 
 impl UsageView {
     pub(super) fn of(usage: v1::Usage) -> Self {
-        let v1::Usage { name, journals, events, deleted_events, bytes, oldest_micros, newest_micros } = usage;
-        let [oldest, newest] = [oldest_micros, newest_micros].map(|micros| (events > 0).then(|| time(Timestamp(micros))));
-        Self { name: Some(name).filter(|name| !name.is_empty()), journals, events, deleted_events, bytes, oldest, newest }
+        let v1::Usage { name, journals, events, deleted_events, undated_events, bytes, oldest_micros, newest_micros } = usage;
+        let [oldest, newest] = [oldest_micros, newest_micros].map(Timestamp).map(|at| at.is_known().then(|| time(at)));
+        Self {
+            name: Some(name).filter(|name| !name.is_empty()),
+            journals,
+            events,
+            deleted_events,
+            undated_events,
+            bytes,
+            oldest,
+            newest,
+        }
     }
 }
 
@@ -78,7 +88,7 @@ impl Row for UsageView {
     fn cells(&self) -> Vec<String> {
         let mut cells = vec![self.name.clone().unwrap_or_else(|| "(none)".to_owned()), ByteSize(self.bytes).to_string()];
         cells.extend([self.events, self.deleted_events, self.journals].map(|count| count.to_string()));
-        cells.extend([&self.oldest, &self.newest].map(|time| time.clone().unwrap_or_default()));
+        cells.extend([&self.oldest, &self.newest].map(|time| time.clone().unwrap_or_else(|| "unknown".to_owned())));
         cells
     }
 }
@@ -105,6 +115,9 @@ pub(super) async fn run(arguments: &StatsArguments, options: &GlobalOptions) -> 
     options.output.record_or_lines(&view, &[format!("{events} event(s) of {} in {journals} journal(s).", ByteSize(bytes))])?;
     if options.output == Format::Json || events == 0 {
         return Ok(());
+    }
+    if view.total.undated_events > 0 {
+        line(format_args!("{} event(s) have no known time, and do not count as oldest or newest.", view.total.undated_events))?;
     }
     line(format_args!("\n{title}{}:", if view.has_more_groups { format!(", the largest {limit}") } else { String::new() }))?;
     Format::Table.rows(&view.groups)?;

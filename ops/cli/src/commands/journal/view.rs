@@ -1,6 +1,6 @@
 //! Text and JSON output of an event.
 
-use cairn_machine::{Payload, PersistenceId, StoredEvent};
+use cairn_machine::{Payload, PersistenceId, StoredEvent, Timestamp};
 use serde::Serialize;
 
 use crate::output::Item;
@@ -61,6 +61,10 @@ impl EventView {
 }
 
 impl EventView {
+    fn time(&self) -> String {
+        if Timestamp(self.stored_micros).is_known() { self.stored.clone() } else { "(unknown time)".to_owned() }
+    }
+
     /// One line for each fact, and then the payload if it is wanted.
     pub fn details(&self, more: impl IntoIterator<Item = (&'static str, String)>, with_payload: bool) -> Vec<String> {
         let metadata = |metadata: &PayloadView| {
@@ -68,7 +72,7 @@ impl EventView {
         };
         let facts = [
             ("event", format!("{} of {}", self.sequence_number, self.persistence_id)),
-            ("stored", self.stored.clone()),
+            ("stored", self.time()),
             ("writer", self.writer.clone()),
             ("tags", self.tags.join(" ")),
             ("serializer id", self.payload.serializer_id.to_string()),
@@ -95,7 +99,7 @@ impl PayloadView {
 
 impl Item for EventView {
     fn text(&self) -> String {
-        let mut cells = vec![self.persistence_id.clone(), self.sequence_number.to_string(), self.stored.clone()];
+        let mut cells = vec![self.persistence_id.clone(), self.sequence_number.to_string(), self.time()];
         if self.deleted {
             cells.push("DELETED".to_owned());
         }
