@@ -1,7 +1,7 @@
 //! Wire conversions for journal commands: write, import, claim and delete-to.
 
 use bytes::Bytes;
-use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX};
+use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, WRITE_ATOMIC_WRITES_MAX};
 use cairn_machine::{
     AtomicWrite, AtomicWrites, Bodies, Claim, DeleteMarks, DeleteTo, Invalid, Origin, SequenceNumber, Timestamp, Write,
     check_size,
@@ -91,8 +91,15 @@ impl WriteDecoder {
     pub fn decode_import(&mut self, wire: v1::ImportRequest) -> Result<Write, Invalid> {
         let origins = wire.origins.into_iter().map(Origin::try_from).collect::<Result<Vec<_>, _>>()?;
         let deleted_to = sequence_number("deleted_to", wire.deleted_to)?;
-        let (removed_to, skipped) = (sequence_number("removed_to", wire.removed_to)?, sequence_number("skipped", wire.skipped)?);
-        let marks = DeleteMarks { deleted_to, removed_to, skipped };
+        let removed_to = sequence_number("removed_to", wire.removed_to)?;
+        let skipped = match (wire.skipped, &wire.skipped_events[..]) {
+            (skipped, []) => sequence_number("skipped", skipped)?,
+            (-1, _) => SequenceNumber(0),
+            _ => return Err(Invalid::Field { field: "skipped", reason: "must be -1 if `skipped_events` is set" }),
+        };
+        check_size("skipped events of a write", wire.skipped_events.len(), ATOMIC_WRITE_EVENTS_MAX)?;
+        let skipped_events = wire.skipped_events.iter().map(|number| sequence_number("skipped_events", *number));
+        let marks = DeleteMarks { deleted_to, removed_to, skipped, skipped_events: skipped_events.collect::<Result<_, _>>()? };
         let marks = (marks != DeleteMarks::default()).then(|| Box::new(marks));
         let origins = (marks.is_none() || !origins.is_empty()).then_some(&origins[..]);
         Ok(Write { marks, ..self.decode_with(wire.write.unwrap_or_default(), origins)? })

@@ -23,7 +23,7 @@ use crate::transport::pipeline::Body;
 use crate::write::{ImportedWrite, Write, premature_conflict, reply_to_write};
 
 /// A write, with what an import adds to it.
-type Part<'a> = (&'a Write, &'a [Origin], DeleteMarks, Option<&'a SourceOffsets>);
+type Part<'a> = (&'a Write, &'a [Origin], &'a DeleteMarks, Option<&'a SourceOffsets>);
 
 impl Cairn {
     /// Sends writes for journals of one shard in one message, and returns a reply for each. If any of them gets no reply, all
@@ -46,7 +46,8 @@ impl Cairn {
     /// [`Error::Invalid`], if the journals belong to different shards, an atomic write exceeds a limit, or the batch has more
     /// than 1,024 writes or more bytes than one write may have.
     pub async fn write_batch(&self, writes: &[Write]) -> Result<Vec<WriteReply>, Error> {
-        self.send_batch(&Vec::from_iter(writes.iter().map(|write| (write, &[][..], DeleteMarks::default(), None)))).await
+        let no_marks = DeleteMarks::default();
+        self.send_batch(&Vec::from_iter(writes.iter().map(|write| (write, &[][..], &no_marks, None)))).await
     }
 
     /// Like [`Cairn::write_batch`], but can give each event its original time and writer, and store events as deleted. An origin
@@ -58,7 +59,7 @@ impl Cairn {
     /// Also [`Error::Invalid`] for a time in the future, and [`Error::Unsafe`] while a member is too old.
     pub async fn import_batch(&self, writes: &[ImportedWrite]) -> Result<Vec<WriteReply>, Error> {
         self.send_batch(&Vec::from_iter(
-            writes.iter().map(|imported| (&imported.write, &imported.origins[..], imported.marks, imported.source.as_ref())),
+            writes.iter().map(|imported| (&imported.write, &imported.origins[..], &imported.marks, imported.source.as_ref())),
         ))
         .await
     }
@@ -132,12 +133,16 @@ async fn send(
     let request = |(request_id, body): (u64, &Body)| {
         let write = PipelinedWrite::decode(Bytes::from_owner(body.clone())).expect("the bytes encode a validated write");
         let kind = match batch[request_id as usize] {
-            (_, [], marks, None) if marks == DeleteMarks::default() => request::Kind::Write(write),
+            (_, [], marks, None) if *marks == DeleteMarks::default() => request::Kind::Write(write),
             (_, origins, marks, source) => {
                 let origins = origins.iter().map(Into::into).collect();
                 let [deleted_to, removed_to, skipped] =
                     [marks.deleted_to, marks.removed_to, marks.skipped].map(|to| to.to_wire());
-                let import = ImportRequest { write: Some(write), origins, deleted_to, removed_to, skipped };
+                let mut skipped_events = Vec::from_iter(marks.skipped_events.iter().map(|number| number.to_wire()));
+                // The wire has either the one number or the list.
+                skipped_events.extend(skipped_events.last().is_some_and(|last| *last < skipped).then_some(skipped));
+                let skipped = if skipped_events.is_empty() { skipped } else { -1 };
+                let import = ImportRequest { write: Some(write), origins, deleted_to, removed_to, skipped, skipped_events };
                 match source {
                     None => request::Kind::Import(Box::new(import)),
                     Some(SourceOffsets { source, offsets }) => request::Kind::SourcedImport(Box::new(SourcedImportRequest {

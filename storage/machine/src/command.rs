@@ -6,8 +6,8 @@ use smallvec::SmallVec;
 use crate::event::{AtomicWrite, Invalid, Payload, check_metadata, check_size};
 use crate::ids::{PersistenceId, SaveId, SaveNumber, SequenceNumber, WriterEpoch, WriterId};
 use crate::limits::{
-    IMPORT_BYTES_MAX, MANIFEST_BYTES_MAX, RECORD_BYTES_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_CHUNKS_MAX,
-    WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX,
+    ATOMIC_WRITE_EVENTS_MAX, IMPORT_BYTES_MAX, MANIFEST_BYTES_MAX, RECORD_BYTES_MAX, SNAPSHOT_BYTES_MAX,
+    SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_CHUNKS_MAX, VERSION_2_IMPORT_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX,
 };
 use crate::repair::{Audit, Revise};
 use crate::source::{MarkSource, SourcedWrite};
@@ -82,6 +82,8 @@ impl Command {
     pub fn version(&self) -> u16 {
         match self {
             Self::SourcedWrite(_) | Self::MarkSource(_) => 3,
+            Self::Write(Write { marks: Some(marks), .. }) if !marks.skipped_events.is_empty() => 3,
+            Self::Write(write) if write.is_import() && self.encoded_len() > VERSION_2_IMPORT_BYTES_MAX => 3,
             Self::Write(write) if write.is_import() => 2,
             Self::PutRecord(_) | Self::Audit(_) => 2,
             Self::Revise(revise) => revise.revision.version(),
@@ -159,15 +161,16 @@ pub struct Write {
 }
 
 /// The delete watermarks that a write raises if it stores anything. They are clamped to the new highest sequence number.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeleteMarks {
     /// Events up to this number are deleted.
     pub deleted_to: SequenceNumber,
     /// Events up to this number are deleted permanently. At most `deleted_to`.
     pub removed_to: SequenceNumber,
-    /// If the last atomic write that it stores ends with this number, that event is skipped. Such a placeholder raises the highest
-    /// sequence number, and no reader sees it.
+    /// If the last atomic write that it stores ends with this number, that event is skipped, so no reader sees it.
     pub skipped: SequenceNumber,
+    /// Any other events of the write that are skipped if they are stored, in ascending order. Needs state machine version 3.
+    pub skipped_events: Vec<SequenceNumber>,
 }
 
 impl Write {
@@ -186,6 +189,14 @@ impl Write {
             check_range(marks.deleted_to.max(marks.skipped))?;
             if marks.removed_to > marks.deleted_to {
                 return Err(Invalid::Field { field: "removed_to", reason: "must not exceed deleted_to" });
+            }
+            check_size("skipped events of a write", marks.skipped_events.len(), ATOMIC_WRITE_EVENTS_MAX)?;
+            let mut events = self.atomic_writes.iter().flat_map(AtomicWrite::events).map_while(Result::ok);
+            if !marks.skipped_events.iter().all(|number| events.any(|event| event.sequence_number == *number)) {
+                return Err(Invalid::Field {
+                    field: "skipped_events",
+                    reason: "must be events of the write, in ascending order",
+                });
             }
         }
         check_size("atomic writes in a write", self.atomic_writes.len(), WRITE_ATOMIC_WRITES_MAX)?;

@@ -23,9 +23,11 @@ pub const ATOMIC_WRITE_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const WRITE_ATOMIC_WRITES_MAX: usize = 1_000;
 /// Maximum encoded size of a write command. Fits one atomic write of the maximum size.
 pub const WRITE_BYTES_MAX: usize = ATOMIC_WRITE_BYTES_MAX + 64 * 1024;
-/// Maximum encoded size of a write command with origins. Fits one atomic write of the maximum size and event count, with writer ids
-/// as long as a UUID and more.
-pub const IMPORT_BYTES_MAX: usize = WRITE_BYTES_MAX + ATOMIC_WRITE_EVENTS_MAX * 64;
+/// Maximum encoded size of a write command with origins. Fits one atomic write of the maximum size and event count, in which every
+/// event has a time and the longest writer id, and is skipped.
+pub const IMPORT_BYTES_MAX: usize = WRITE_BYTES_MAX + ATOMIC_WRITE_EVENTS_MAX * (WRITER_ID_BYTES_MAX + 24);
+/// The same before state machine version 3.
+pub(crate) const VERSION_2_IMPORT_BYTES_MAX: usize = WRITE_BYTES_MAX + ATOMIC_WRITE_EVENTS_MAX * 64;
 /// Maximum number of requests per pipeline message.
 pub const PIPELINE_MESSAGE_REQUESTS_MAX: usize = 1_024;
 /// Maximum size of a message that servers and clients accept. Fits the largest write with its framing, a full pipeline message,
@@ -39,7 +41,7 @@ pub const BATCH_COMMANDS_MAX: usize = 1_024;
 /// command may exceed it.
 pub const BATCH_BYTES_TARGET: usize = 1024 * 1024;
 /// Maximum payload size of a Raft entry.
-pub const BATCH_BYTES_MAX: usize = 6 * 1024 * 1024;
+pub const BATCH_BYTES_MAX: usize = 7 * 1024 * 1024;
 /// Maximum size of an uploaded snapshot chunk, and of an inline snapshot.
 pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = 512 * 1024;
 /// Maximum size of a snapshot.

@@ -98,6 +98,9 @@ pub struct ImportRequest {
     /// The last event is skipped in the same step if it has this number.
     #[prost(int64, tag = "5")]
     pub skipped: i64,
+    /// These events are skipped in the same step. If there are any, `skipped` is -1.
+    #[prost(sfixed64, repeated, tag = "10")]
+    pub skipped_events: Vec<i64>,
 }
 
 /// `cairn.v1.WriteRequest`, with its strings and atomic writes left undecoded.

@@ -48,6 +48,8 @@ const DELETE_TO_WITH_REVISIONS: u8 = 15;
 const SOURCED_WRITE: u8 = 20;
 /// Since version 3.
 const MARK_SOURCE: u8 = 21;
+/// A write with marks, followed by the number that it skips or 0, and by a list of further ones. Since version 3.
+const WRITE_WITH_SKIPS: u8 = 25;
 
 const INLINE: u8 = 0;
 const UPLOADED: u8 = 1;
@@ -108,6 +110,7 @@ pub(crate) fn decode_batch(bytes: &Bytes) -> Result<Batch, DecodeError> {
 fn kind_of_write(write: &Write) -> u8 {
     match &write.marks {
         None => WRITE,
+        Some(marks) if !marks.skipped_events.is_empty() => WRITE_WITH_SKIPS,
         Some(marks) if marks.skipped.0 > 0 => WRITE_WITH_SKIP,
         Some(_) => WRITE_WITH_MARKS,
     }
@@ -200,13 +203,18 @@ fn put_command(sink: &mut impl Sink, command: &Command) {
 fn command(reader: &mut Reader<'_>, kind: u8) -> Result<Command, DecodeError> {
     Ok(match kind {
         WRITE => Command::Write(write(reader)?),
-        WRITE_WITH_MARKS | WRITE_WITH_SKIP => {
+        WRITE_WITH_MARKS | WRITE_WITH_SKIP | WRITE_WITH_SKIPS => {
             let (write, deleted_to, removed_to) = (write(reader)?, reader.sequence_number()?, reader.sequence_number()?);
-            let skipped = if kind == WRITE_WITH_SKIP { reader.sequence_number()? } else { SequenceNumber(0) };
-            if kind == WRITE_WITH_SKIP && skipped.0 == 0 {
+            let skipped = if kind == WRITE_WITH_MARKS { SequenceNumber(0) } else { reader.sequence_number()? };
+            let count = if kind == WRITE_WITH_SKIPS { reader.count()? } else { 0 };
+            let skipped_events = (0..count).map(|_| reader.sequence_number()).collect::<Result<_, _>>()?;
+            if kind == WRITE_WITH_SKIP && skipped.0 == 0 || kind == WRITE_WITH_SKIPS && count == 0 {
                 return Err(reader.malformed());
             }
-            Command::Write(Write { marks: Some(Box::new(DeleteMarks { deleted_to, removed_to, skipped })), ..write })
+            Command::Write(Write {
+                marks: Some(Box::new(DeleteMarks { deleted_to, removed_to, skipped, skipped_events })),
+                ..write
+            })
         }
         SOURCED_WRITE => {
             // Nesting would let the input exhaust the stack.
@@ -286,8 +294,12 @@ fn put_write(sink: &mut impl Sink, write: &Write) {
     if let Some(marks) = &write.marks {
         varint(sink, marks.deleted_to.0);
         varint(sink, marks.removed_to.0);
-        if marks.skipped.0 > 0 {
+        if marks.skipped.0 > 0 || !marks.skipped_events.is_empty() {
             varint(sink, marks.skipped.0);
+        }
+        if !marks.skipped_events.is_empty() {
+            varint(sink, marks.skipped_events.len() as u64);
+            marks.skipped_events.iter().for_each(|number| varint(sink, number.0));
         }
     }
 }

@@ -116,10 +116,11 @@ fn audit_entry() -> impl Strategy<Value = AuditEntry> {
 }
 
 fn command() -> impl Strategy<Value = Command> {
-    let marks =
-        (sequence_number(), sequence_number(), option::of(sequence_number())).prop_map(|(deleted_to, removed_to, skipped)| {
-            Box::new(DeleteMarks { deleted_to, removed_to, skipped: skipped.unwrap_or_default() })
-        });
+    let marks = (sequence_number(), sequence_number(), option::of(sequence_number()), vec(sequence_number(), 0..3)).prop_map(
+        |(deleted_to, removed_to, skipped, skipped_events)| {
+            Box::new(DeleteMarks { deleted_to, removed_to, skipped: skipped.unwrap_or_default(), skipped_events })
+        },
+    );
     let write = (sender(), option::of(sequence_number()), vec(atomic_write(), 0..4), option::weighted(0.1, marks)).prop_map(
         |((persistence_id, writer, epoch), after, atomic_writes, marks)| {
             Command::Write(Write { persistence_id, writer, epoch, after, atomic_writes: atomic_writes.into(), marks })

@@ -14,7 +14,7 @@ use super::{Buffers, head_or_new, unchanged};
 use crate::change::{Change, Decision, Head, LastWrite, StoredWrite};
 use crate::command::Write;
 use crate::event::AtomicWrite;
-use crate::ids::{Position, Timestamp, WriterId};
+use crate::ids::{Position, SequenceNumber, Timestamp, WriterId};
 use crate::limits::WRITER_ID_BYTES_MAX;
 use crate::repair::Repair;
 use crate::reply::{Refusal, Reply, WriteOutcome, Written};
@@ -150,6 +150,21 @@ impl<V: View> Attempt<'_, V> {
         WriteOutcome::Stored { previous, position, timestamp }
     }
 
+    /// The repairs that skip those of `numbers` that this command stores and does not remove.
+    fn skips(&self, numbers: &[SequenceNumber]) -> Vec<Repair> {
+        let mut skips = Vec::new();
+        for change in &self.changes {
+            let Change::Append(write) = change else { continue };
+            let rest = &numbers[numbers.partition_point(|number| *number < write.first || *number <= self.head.removed_to)..];
+            let within = &rest[..rest.partition_point(|number| *number <= write.last)];
+            if !within.is_empty() {
+                let digest = digest_of(&write.writer, &write.body);
+                skips.extend(within.iter().map(|number| skip(*number, digest)));
+            }
+        }
+        skips
+    }
+
     fn finish(mut self, outcomes: SmallVec<WriteOutcome, 1>) -> Decision {
         let reply = Reply::Write(Written { highest: self.head.highest, check: None, outcomes });
         let Some(Change::Append(last)) = self.changes.last() else {
@@ -167,15 +182,22 @@ impl<V: View> Attempt<'_, V> {
         if let Some(marks) = &self.write.marks {
             self.head.deleted_to = self.head.deleted_to.max(marks.deleted_to.min(self.head.highest));
             self.head.removed_to = self.head.removed_to.max(marks.removed_to.min(self.head.highest));
-            if marks.skipped == self.head.highest {
-                (self.head.repaired_to, self.head.revisions) = (marks.skipped, self.head.revisions.wrapping_add(1));
-                let repair = Repair { sequence_number: marks.skipped, write_digest: digest, content: None, is_skipped: true };
-                self.changes.push(Change::PutRepair { journal: self.head.journal, repair });
+            let (journal, mut skips) = (self.head.journal, self.skips(&marks.skipped_events));
+            if marks.skipped == self.head.highest && skips.last().is_none_or(|last| last.sequence_number < marks.skipped) {
+                skips.push(skip(marks.skipped, digest));
             }
+            if let Some(last) = skips.last() {
+                (self.head.repaired_to, self.head.revisions) = (last.sequence_number, self.head.revisions.wrapping_add(1));
+            }
+            self.changes.extend(skips.into_iter().map(|repair| Change::PutRepair { journal, repair }));
         }
         self.changes.insert(0, Change::Head { persistence_id: self.write.persistence_id.clone(), head: self.head });
         Decision { reply, changes: self.changes }
     }
+}
+
+fn skip(sequence_number: SequenceNumber, write_digest: u128) -> Repair {
+    Repair { sequence_number, write_digest, content: None, is_skipped: true }
 }
 
 fn digest(writer: &WriterId, atomic_write: &AtomicWrite) -> u128 {

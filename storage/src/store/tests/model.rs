@@ -152,6 +152,7 @@ fn command(harness: &Harness, proposal: &Proposal) -> Option<Command> {
                     deleted_to: below_last(live),
                     removed_to: below_last(live + hidden),
                     skipped: below_last(hidden),
+                    skipped_events: Vec::from_iter(atomic_writes.iter().map(AtomicWrite::first).filter(|_| live % 2 == 1)),
                 })
             });
             Command::Write(Write { persistence_id, writer, epoch: None, after: None, atomic_writes: atomic_writes.into(), marks })

@@ -253,8 +253,12 @@ fn version_2_encoding_is_unchanged() {
     let import = Batch { moment: Timestamp(7), commands: vec![Command::Write(write.clone())] };
     check("format-v2/import", &import, &import.encode(), Batch::decode);
     for (file, skipped) in [("format-v2/import-with-marks", 0), ("format-v2/import-with-skip", 2)] {
-        let marks =
-            DeleteMarks { deleted_to: SequenceNumber(2), removed_to: SequenceNumber(1), skipped: SequenceNumber(skipped) };
+        let marks = DeleteMarks {
+            deleted_to: SequenceNumber(2),
+            removed_to: SequenceNumber(1),
+            skipped: SequenceNumber(skipped),
+            skipped_events: Vec::new(),
+        };
         let import = Batch { commands: vec![Command::Write(Write { marks: Some(Box::new(marks)), ..write.clone() })], ..import };
         check(file, &import, &import.encode(), Batch::decode);
     }

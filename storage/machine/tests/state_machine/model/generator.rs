@@ -119,7 +119,10 @@ impl Step {
             let deleted_to = SequenceNumber((next + 2).saturating_sub(u64::from(self.moment % 8)));
             let removed_to = SequenceNumber(deleted_to.0.saturating_sub([0, 1, 2, u64::MAX][usize::from(self.kind % 4)]));
             let skipped = SequenceNumber([0, 0, next - 1, next][usize::from(self.moment / 64)]);
-            Box::new(DeleteMarks { deleted_to, removed_to, skipped })
+            let numbers = atomic_writes.iter().flat_map(AtomicWrite::events).map(|event| event.expect("legal").sequence_number);
+            let skipped_events =
+                numbers.filter(|number| self.kind % 2 == 1 && (number.0 + u64::from(self.moment)) % 3 > 0).collect();
+            Box::new(DeleteMarks { deleted_to, removed_to, skipped, skipped_events })
         });
         Command::Write(Write { persistence_id: self.journal(), writer, epoch, after, atomic_writes: atomic_writes.into(), marks })
     }

@@ -242,7 +242,7 @@ impl Model {
             let after_mismatch = write.after.filter(|after| after.0 != journal.highest()).map(|_| journal.conflict());
             check = fenced.or(after_mismatch);
         }
-        let mut stored_one = false;
+        let (mut stored_one, mut new_numbers) = (false, Vec::new());
         let mut refused_one = false;
         for atomic_write in &write.atomic_writes {
             let (outcome, kind) = match self.known(&journal, write, atomic_write) {
@@ -259,6 +259,7 @@ impl Model {
                     }
                     None => {
                         stored_one = true;
+                        new_numbers.extend(atomic_write.first().0..=atomic_write.last().0);
                         (self.store(&mut journal, write, atomic_write, now), "stored")
                     }
                 },
@@ -271,7 +272,12 @@ impl Model {
         if stored_one {
             if let Some(marks) = &write.marks {
                 journal.deletions.extend([(marks.deleted_to.0.min(highest.0), false), (marks.removed_to.0.min(highest.0), true)]);
-                journal.repairs.extend((marks.skipped == highest).then_some((highest.0, None, true)));
+                let is_skipped = |number: &u64| {
+                    let is_listed = marks.skipped_events.contains(&SequenceNumber(*number)) && *number > journal.removed_to();
+                    is_listed || *number == highest.0 && marks.skipped == highest
+                };
+                let skipped = Vec::from_iter(new_numbers.into_iter().filter(is_skipped));
+                journal.repairs.extend(skipped.into_iter().map(|number| (number, None, true)));
                 kinds.push("stored with marks");
             }
             self.journals.insert(name.to_owned(), journal);
