@@ -5,10 +5,12 @@
 //! Invariants
 //! - An event that the cluster has is compared and never sent, so an interrupted import can be repeated from the start.
 //! - A journal with another history gets no events and no deletions. The other journals continue.
-//! - An event that the input deletes is deleted by the command that stores it, so no reader sees it.
+//! - An event that the input deletes or skips is hidden by the command that stores it, so no reader sees it.
+//! - The marks of a write never delete an event that the cluster had before. [That](delete) happens first, and can be audited.
 //! - Nothing is stored in a journal after a rejected write.
 //! - Memory holds a few windows, and at most a small entry per journal.
 
+mod delete;
 mod plan;
 pub mod snapshots;
 mod store;
@@ -17,9 +19,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use cairn_client::internals::check_atomic_write;
-use cairn_client::{Cairn, Source, Write};
-use cairn_machine::limits::{IMPORT_BYTES_MAX, PERSISTENCE_ID_BYTES_MAX};
-use cairn_machine::{Event, Invalid, Origin, PersistenceId, SequenceNumber, StoredEvent, WriteReply, WriterId, check_size};
+use cairn_client::{Cairn, Deletion, Source, Write};
+use cairn_machine::{Event, Invalid, Origin, PersistenceId, SequenceNumber, StoredEvent, WriteReply, WriterId};
 use futures::{Stream, TryStreamExt};
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -63,6 +64,8 @@ pub struct InputWrite {
     pub deleted_to: SequenceNumber,
     /// Its offset in [`ImportSettings::source`].
     pub source_offset: Option<i64>,
+    /// The events that are skipped, in ascending order.
+    pub skipped: Vec<SequenceNumber>,
     /// An upper bound of its encoded size.
     bytes: usize,
 }
@@ -85,12 +88,15 @@ impl InputWrite {
         }
         let origin_bytes = |origin: &Origin| 14 + origin.writer.as_ref().map_or(0, |writer| writer.as_bytes().len());
         let bytes = check_atomic_write(&events)? + origins.iter().map(origin_bytes).sum::<usize>();
-        check_size(
-            "bytes of an atomic write with its times and writers",
+        Ok(Self {
+            persistence_id,
+            events,
+            origins,
+            deleted_to: SequenceNumber(0),
+            source_offset: None,
+            skipped: Vec::new(),
             bytes,
-            IMPORT_BYTES_MAX - 2 * PERSISTENCE_ID_BYTES_MAX,
-        )?;
-        Ok(Self { persistence_id, events, origins, deleted_to: SequenceNumber(0), source_offset: None, bytes })
+        })
     }
 
     /// The first sequence number.
@@ -126,7 +132,8 @@ impl InputDeletion {
 
 /// How a stored event differs from an event of the input, if it does.
 pub fn difference(stored: &StoredEvent, event: &Event, origin: &Origin) -> Option<&'static str> {
-    if stored.event != *event {
+    // Withheld content cannot be compared, and no reader sees it.
+    if stored.event != *event && !stored.repair.withheld {
         Some("the cluster has a different event")
     } else if origin.timestamp.is_some_and(|time| time != stored.timestamp) {
         Some("the cluster has the event with a different time")
@@ -152,6 +159,8 @@ pub trait Observer {
     fn progressed(&self, _: &Imported) {}
     /// Called once for each journal that is not imported in full.
     fn incomplete(&self, _: &PersistenceId, _why: &str) {}
+    /// Called after an audited deletion, or in place of it in a dry run.
+    fn deleted(&self, _: &PersistenceId, _events: u64, _to: SequenceNumber, _: Deletion) {}
 }
 
 /// How to import.
@@ -165,6 +174,10 @@ pub struct ImportSettings {
     pub stores_origins: bool,
     /// The source whose offsets are stored with the writes that have one. It needs the origins.
     pub source: Option<Source>,
+    /// Whether its deletions are an operator's, which are counted and go into the audit trail. Otherwise they mirror a source's.
+    pub audits_deletions: bool,
+    /// Whether to change nothing, and count what would change.
+    pub is_dry_run: bool,
     /// By [key](key_of), the journals in which an [`InputDeletion`] covers earlier writes of the input, and up to where.
     pub deleted_later: BTreeMap<u128, SequenceNumber>,
     /// Maximum number of requests in flight, in the batches of all shards together.
@@ -184,6 +197,8 @@ impl ImportSettings {
             appends: false,
             stores_origins: false,
             source: None,
+            audits_deletions: false,
+            is_dry_run: false,
             deleted_later: BTreeMap::new(),
             requests_in_flight_max: 1024,
             writes_per_request_max: 64,
@@ -199,7 +214,11 @@ pub struct Imported {
     pub stored: u64,
     /// Found in the cluster.
     pub already_present: u64,
-    /// Found in the cluster, where they are logically deleted.
+    /// Events of the cluster that this run deleted logically.
+    pub deleted: u64,
+    /// Events of the cluster that this run deleted permanently.
+    pub permanently_deleted: u64,
+    /// Found in the cluster, where they are logically deleted or skipped.
     pub skipped_as_deleted: u64,
     /// Not comparable, because the cluster has permanently deleted their numbers.
     pub skipped_as_permanently_deleted: u64,

@@ -22,11 +22,14 @@ pub struct Range {
     pub to: SequenceNumber,
     /// Whether to include logically deleted events.
     pub include_deleted: bool,
+    /// Whether to include skipped events.
+    pub include_skipped: bool,
 }
 
 impl Range {
     /// All events that are not deleted.
-    pub const ALL: Self = Self { from: SequenceNumber(1), to: SequenceNumber::MAX, include_deleted: false };
+    pub const ALL: Self =
+        Self { from: SequenceNumber(1), to: SequenceNumber::MAX, include_deleted: false, include_skipped: false };
 }
 
 impl Source {
@@ -61,7 +64,18 @@ impl Source {
     /// Replays a journal in order.
     pub fn replay(&self, persistence_id: &PersistenceId, range: Range) -> Replay {
         let replay = self.journal(persistence_id).replay(range.from.0..=range.to.0);
+        let replay = if range.include_skipped { replay.include_skipped() } else { replay };
         if range.include_deleted { replay.include_deleted().start() } else { replay.start() }
+    }
+
+    /// Whether the node that answers is too old to return skipped events.
+    pub async fn omits_skipped(&self) -> bool {
+        let cluster = self.cairn.cluster();
+        let status = match &self.node {
+            Some(address) => cluster.at(address.as_str()).status().await,
+            None => cluster.status().await,
+        };
+        status.is_ok_and(|status| status.state_machine_version < 3)
     }
 
     /// The number of shards.

@@ -2,7 +2,7 @@
 
 mod append;
 mod delete;
-mod import_export;
+pub mod import_export;
 mod prune;
 mod query;
 mod read;
@@ -94,7 +94,7 @@ pub enum JournalCommand {
         limit: Option<usize>,
     },
     /// Import events from JSON Lines or a JSON array, plain or gzip.
-    #[command(after_help = format::FORMAT)]
+    #[command(after_help = format::FORMAT, arg = audit::reason())]
     Import(import_export::ImportArguments),
     /// Export events to a JSON Lines file.
     #[command(after_help = "An export has each event's time and writer, and the deletions.\n\

@@ -81,6 +81,9 @@ pub enum SnapshotCommand {
         /// Replace different snapshots with the same number.
         #[arg(long)]
         replace: bool,
+        /// Only report what it would store and replace.
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Export snapshots to a JSON Lines file.
     #[command(after_help = "Run it after `cairn journal export`. See `import --help` for the format.")]
@@ -196,8 +199,11 @@ pub async fn run(command: &SnapshotCommand, options: &GlobalOptions) -> anyhow::
         SnapshotCommand::Delete { persistence_id, which, bounds, dry_run } => {
             delete(persistence_id, which, bounds, *dry_run, options).await
         }
-        SnapshotCommand::Import { file, replace } => {
-            abort_uploads_on_error(async |connected| import_export::import_file(file, *replace, options, connected).await).await
+        SnapshotCommand::Import { file, replace, dry_run } => {
+            abort_uploads_on_error(async |connected| {
+                import_export::import_file(file, *replace, *dry_run, options, connected).await
+            })
+            .await
         }
         SnapshotCommand::Export { file, prefix, from } => {
             signals::interruptible(import_export::export_file(file, prefix, from, options)).await

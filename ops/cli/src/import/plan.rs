@@ -22,6 +22,8 @@ const WINDOWS_IN_FLIGHT: u32 = 3;
 /// What to do for one window, in this order.
 #[derive(Default)]
 pub(super) struct Plan {
+    /// What the marks of the writes would delete of the events that the cluster had.
+    pub deletions_before: Vec<InputDeletion>,
     pub writes: Vec<PlannedWrite>,
     /// What the marks of the writes leave to delete.
     pub deletions: Vec<InputDeletion>,
@@ -38,9 +40,10 @@ pub(super) struct PlannedWrite {
 }
 
 impl PlannedWrite {
-    /// The number of its events that come from the input. One that is removed or skipped at once is a placeholder.
+    /// The number of its events that come from the input. A placeholder is removed or skipped although the input does not say so.
     pub fn imported_events(&self) -> u64 {
-        if self.marks.removed_to.max(self.marks.skipped).0 > 0 { 0 } else { self.input.events.len() as u64 }
+        let is_placeholder = self.marks.removed_to.max(self.marks.skipped).0 > 0 && self.input.skipped.is_empty();
+        if is_placeholder { 0 } else { self.input.events.len() as u64 }
     }
 }
 
@@ -54,6 +57,8 @@ struct Journal {
     /// The last window that used it.
     window: u32,
     is_held: bool,
+    /// Whether the cluster may have events that this run did not store.
+    had_events: bool,
     is_reported: bool,
     left_alone: Option<Conflict>,
 }
@@ -75,7 +80,7 @@ impl Conflict {
 
 /// What the cluster has at the number of an event of the input.
 enum Found {
-    Same { position: Position, is_deleted: bool },
+    Same { position: Position, is_deleted: bool, is_skipped: bool },
     Removed,
     Different(&'static str),
 }
@@ -115,12 +120,12 @@ impl<'a> Planner<'a> {
                     if journal.highest < deletion.highest {
                         let InputDeletion { persistence_id, deleted_to, removed_to, highest } = deletion;
                         if journal.check_continues(self.run, &persistence_id).is_none() {
-                            let marks = DeleteMarks { deleted_to, removed_to, skipped: highest };
+                            let marks = DeleteMarks { deleted_to, removed_to, skipped: highest, ..DeleteMarks::default() };
                             plan.writes.push(journal.append(placeholder(persistence_id, highest)?, marks));
                         }
                     } else if head.deleted_to < deletion.deleted_to || head.removed_to < deletion.removed_to {
                         self.plan_deletion(deletion, &mut plan)?;
-                    } else if head.removed_to >= deletion.deleted_to {
+                    } else if head.removed_to >= deletion.deleted_to || journal.reached.0 > 0 {
                         // An interrupted run may have emptied the journal, which later events of the input continue.
                         journal.reached = journal.reached.max(deletion.deleted_to).max(deletion.highest);
                     }
@@ -130,12 +135,25 @@ impl<'a> Planner<'a> {
         let logically = |(persistence_id, deleted_to)| InputDeletion::new(persistence_id, deleted_to, SequenceNumber(0));
         plan.deletions.extend(hidden.into_iter().map(logically));
         plan.deletions.retain(|deletion| self.journals[&key_of(&deletion.persistence_id)].left_alone.is_none());
+        plan.deletions_before = self.deletions_before(&plan.writes);
         Ok(plan)
     }
 
-    /// A head tells whether this import holds its journal, but not how far the journal was compared.
+    fn deletions_before(&self, writes: &[PlannedWrite]) -> Vec<InputDeletion> {
+        let (mut deletions, mut highest_before) = (Vec::new(), HashMap::new());
+        for PlannedWrite { input: InputWrite { persistence_id: id, .. }, after, marks, .. } in writes {
+            if self.journals[&key_of(id)].had_events {
+                let highest = *highest_before.entry(id).or_insert(*after);
+                let [deleted_to, removed_to] = [marks.deleted_to, marks.removed_to].map(|to| to.min(highest));
+                deletions.extend((deleted_to.0 > 0).then(|| InputDeletion::new(id.clone(), deleted_to, removed_to)));
+            }
+        }
+        deletions
+    }
+
+    /// A head tells whether this import holds its journal, but not how far the journal was compared, nor what a dry run did.
     fn forget_journals(&mut self) {
-        if self.journals.len() >= self.journals_max {
+        if self.journals.len() >= self.journals_max && !self.run.settings.is_dry_run {
             let (appends, window) = (self.run.settings.appends, self.window);
             self.journals.retain(|_, journal| {
                 journal.is_reported || journal.window + WINDOWS_IN_FLIGHT >= window || !(journal.is_held || appends)
@@ -168,6 +186,7 @@ impl<'a> Planner<'a> {
                 epoch: head.epoch,
                 window: self.window,
                 is_held,
+                had_events: head.highest > head.removed_to,
                 is_reported: false,
                 left_alone: None,
             });
@@ -194,7 +213,7 @@ impl<'a> Planner<'a> {
 
     async fn compare(&self, id: &PersistenceId, events: &[(&Event, &Origin)]) -> Result<VecDeque<Found>, Error> {
         let numbers = events[0].0.sequence_number.0..=events[events.len() - 1].0.sequence_number.0;
-        let mut replay = self.run.cairn.journal_of(id.clone()).replay(numbers).include_deleted().start();
+        let mut replay = self.run.cairn.journal_of(id.clone()).replay(numbers).include_deleted().include_skipped().start();
         let (mut found, mut next) = (Vec::with_capacity(events.len()), replay.next().await?);
         for (event, origin) in events {
             while next.as_ref().is_some_and(|stored| stored.event.sequence_number < event.sequence_number) {
@@ -202,7 +221,8 @@ impl<'a> Planner<'a> {
             }
             let origin = if self.run.settings.stores_origins { origin } else { &Origin::default() };
             found.push(next.as_ref().filter(|stored| stored.event.sequence_number == event.sequence_number).map(|stored| {
-                let same = Found::Same { position: stored.position, is_deleted: stored.deleted };
+                let same =
+                    Found::Same { position: stored.position, is_deleted: stored.deleted, is_skipped: stored.repair.skipped };
                 difference(stored, event, origin).map_or(same, Found::Different)
             }));
         }
@@ -228,10 +248,16 @@ impl<'a> Planner<'a> {
             && number <= journal.highest
         {
             let out_of_sequence = Found::Different("the input has later events before the one");
-            match found.as_mut().and_then(|found| found.pop_front()).unwrap_or(out_of_sequence) {
-                Found::Same { position, is_deleted } => {
+            let should_be_skipped = write.skipped.binary_search(&number).is_ok();
+            let found = match found.as_mut().and_then(|found| found.pop_front()).unwrap_or(out_of_sequence) {
+                // Only `journal skip` may hide an event that readers have seen.
+                Found::Same { is_skipped: false, .. } if should_be_skipped => Found::Different("only the input skips the event"),
+                found => found,
+            };
+            match found {
+                Found::Same { position, is_deleted, is_skipped } => {
                     let (should_be_deleted, totals) = (number <= write.deleted_to, &mut *run.totals.borrow_mut());
-                    *if is_deleted && !should_be_deleted {
+                    *if is_deleted && !should_be_deleted || is_skipped && !should_be_skipped {
                         &mut totals.skipped_as_deleted
                     } else {
                         &mut totals.already_present
@@ -270,7 +296,13 @@ impl<'a> Planner<'a> {
         let later = run.settings.deleted_later.get(&key_of(&write.persistence_id)).copied().unwrap_or_default();
         let deleted_to =
             Some(write.deleted_to.max(later).min(write.last())).filter(|to| *to >= write.first()).unwrap_or_default();
-        plan.writes.push(journal.append(write, DeleteMarks { deleted_to, ..DeleteMarks::default() }));
+        let mut marks = DeleteMarks { deleted_to, ..DeleteMarks::default() };
+        match write.skipped[write.skipped.partition_point(|number| *number < write.first())..] {
+            // This form works before an upgrade is finished.
+            [only] if only == write.last() => marks.skipped = only,
+            ref skipped => marks.skipped_events = skipped.to_vec(),
+        }
+        plan.writes.push(journal.append(write, marks));
         needs_deletion
     }
 
@@ -279,7 +311,10 @@ impl<'a> Planner<'a> {
         let (id, to) = (&deletion.persistence_id, deletion.deleted_to);
         let journal = self.journals.get_mut(&key_of(id)).expect("its head was read");
         if journal.reached < to && journal.check_continues(self.run, id).is_none() && journal.highest < to {
-            let marks = DeleteMarks { deleted_to: to, removed_to: to, ..DeleteMarks::default() };
+            // Removing the placeholder would also remove the events that the input deletes only logically.
+            let keeps_events = journal.highest > deletion.removed_to;
+            let (removed_to, skipped) = if keeps_events { (deletion.removed_to, to) } else { (to, SequenceNumber(0)) };
+            let marks = DeleteMarks { deleted_to: to, removed_to, skipped, ..DeleteMarks::default() };
             plan.writes.push(journal.append(placeholder(deletion.persistence_id, to)?, marks));
         } else {
             plan.deletions.push(deletion);

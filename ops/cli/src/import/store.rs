@@ -1,4 +1,4 @@
-//! Carries out a plan: sends each shard's writes in batches, and then the remaining deletions.
+//! Carries out a plan: sends each shard's writes in batches, between the deletions that precede and follow them.
 //!
 //! Invariant: a shard has at most one batch in flight, which is cheap enough to become one Raft entry. Every attempt sends the
 //! whole batch, so a write is never stored before an earlier one, even by a late attempt.
@@ -8,11 +8,12 @@ use std::collections::HashSet;
 use std::iter::Peekable;
 
 use anyhow::Context;
-use cairn_client::{Deletion, Error, ImportedWrite, SourceOffsets, Write};
+use cairn_client::{Error, ImportedWrite, SourceOffsets, Write};
 use cairn_machine::limits::PIPELINE_MESSAGE_REQUESTS_MAX;
-use cairn_machine::{PersistenceId, Position, Refusal, SequenceNumber, Slice, WriteOutcome};
+use cairn_machine::{DeleteMarks, PersistenceId, Position, Refusal, Slice, WriteOutcome};
 use futures::{StreamExt, TryStreamExt, stream};
 
+use super::delete::Deleter;
 use super::plan::{Plan, PlannedWrite};
 use super::{InputDeletion, InputWrite, Run, key_of};
 use crate::exit::{Exit, ExitError};
@@ -29,7 +30,7 @@ const WRITE_HEADER_BYTES_MAX: usize = 42;
 /// An upper bound of what an atomic write adds to the cost that a node assigns to its request.
 fn cost_of(write: &InputWrite) -> usize {
     let tags: usize = write.events.iter().map(|event| event.tags.len()).sum();
-    WRITE_HEADER_BYTES_MAX + write.bytes + 240 + 16 * write.events.len() + 192 * tags
+    WRITE_HEADER_BYTES_MAX + write.bytes + 240 + 16 * write.events.len() + 10 * write.skipped.len() + 192 * tags
 }
 
 /// Requests that are sent together.
@@ -42,21 +43,26 @@ struct Batch {
 
 pub(super) struct Store<'a> {
     run: &'a Run<'a>,
+    deleter: Deleter<'a>,
     /// The journals with a rejected write.
     lost: RefCell<HashSet<u128>>,
 }
 
 impl<'a> Store<'a> {
     pub(super) fn new(run: &'a Run<'a>) -> Self {
-        Self { run, lost: RefCell::default() }
+        Self { run, deleter: Deleter::new(run), lost: RefCell::default() }
     }
 
     pub(super) async fn store(&self, plan: Plan) -> anyhow::Result<()> {
         let in_flight_max = self.run.settings.requests_in_flight_max;
+        let is_wanted = |deletion: &InputDeletion| !self.is_lost(&deletion.persistence_id);
+        self.deleter.delete_all(plan.deletions_before.into_iter().filter(is_wanted)).await?;
         let mut by_shard = Vec::from_iter((0..self.run.shards).map(|_| Vec::new()));
         for write in plan.writes {
             if self.is_lost(&write.input.persistence_id) {
                 self.run.totals.borrow_mut().skipped_for_other_writer += write.imported_events();
+            } else if self.run.settings.is_dry_run {
+                self.run.totals.borrow_mut().stored += write.imported_events();
             } else {
                 by_shard[usize::from(Slice::of(&write.input.persistence_id).shard(self.run.shards).0)].push(write);
             }
@@ -65,8 +71,7 @@ impl<'a> Store<'a> {
         let requests_max = (in_flight_max / by_shard.len().max(1)).clamp(1, PIPELINE_MESSAGE_REQUESTS_MAX);
         let shards = stream::iter(by_shard).map(Ok);
         shards.try_for_each_concurrent(in_flight_max, |writes| self.store_shard(writes, requests_max)).await?;
-        let deletions = stream::iter(plan.deletions).map(Ok);
-        deletions.try_for_each_concurrent(in_flight_max, |deletion| self.delete(deletion)).await
+        self.deleter.delete_all(plan.deletions.into_iter().filter(is_wanted)).await
     }
 
     fn is_lost(&self, persistence_id: &PersistenceId) -> bool {
@@ -146,7 +151,7 @@ impl<'a> Store<'a> {
                     after: Some(after),
                     atomic_writes: Vec::new(),
                 };
-                batch.requests.push(ImportedWrite { write, origins: Vec::new(), marks, source: None });
+                batch.requests.push(ImportedWrite { write, origins: Vec::new(), marks: DeleteMarks::default(), source: None });
                 request_cost = 0;
             }
             let request = batch.requests.last_mut().expect("it was found or added");
@@ -154,6 +159,7 @@ impl<'a> Store<'a> {
             request.marks.deleted_to = request.marks.deleted_to.max(marks.deleted_to);
             request.marks.removed_to = request.marks.removed_to.max(marks.removed_to);
             request.marks.skipped = marks.skipped;
+            request.marks.skipped_events.extend(marks.skipped_events);
             if let Some((source, offset)) = source {
                 let new = || SourceOffsets { source: source.clone(), offsets: Vec::new() };
                 request.source.get_or_insert_with(new).offsets.push(offset);
@@ -164,17 +170,5 @@ impl<'a> Store<'a> {
             (batch_cost, request_cost) = (batch_cost + cost, request_cost + cost);
         }
         batch
-    }
-
-    async fn delete(&self, InputDeletion { persistence_id, deleted_to, removed_to, .. }: InputDeletion) -> anyhow::Result<()> {
-        if self.is_lost(&persistence_id) {
-            return Ok(());
-        }
-        let journal = self.run.cairn.journal_of(persistence_id);
-        let marks = [(removed_to, SequenceNumber(0), Deletion::Permanent), (deleted_to, removed_to, Deletion::Logical)];
-        for (to, _, deletion) in marks.into_iter().filter(|(to, covered, _)| to > covered) {
-            journal.delete_to(to, deletion).await.with_context(|| format!("delete events of {:?}", journal.persistence_id()))?;
-        }
-        Ok(())
     }
 }

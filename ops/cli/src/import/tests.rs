@@ -42,7 +42,8 @@ async fn run(cairn: &Cairn, text: &str) -> Imported {
 }
 
 async fn exported(cairn: &Cairn) -> String {
-    let (mut out, all) = (Vec::new(), Selection { prefix: "", times: TimeRange::ALL, order: Order::Position });
+    let (mut out, all) =
+        (Vec::new(), Selection { prefix: "", times: TimeRange::ALL, order: Order::Position, includes_skipped: true });
     export(&Source::cluster(cairn.clone()), all, &mut out, |_| {}).await.expect("is exported");
     String::from_utf8(out).expect("lines are text")
 }
@@ -245,14 +246,19 @@ async fn deleted_events_are_counted_as_skipped() {
     assert_eq!(run(&cairn, &text).await, Imported { incomplete_journals: 1, ..expected });
 }
 
-/// Each way in which a file deletes. Only the events named "live" may ever be visible.
+/// Each way in which a file deletes or skips. Only the events named "live" may ever be visible.
 fn with_deletions() -> String {
     let marks = |id: &str, to: u64, removed: u64| {
         format!(r#"{{"persistence_id":"{id}","deleted_to":{to},"removed_to":{removed}}}"#) + "\n"
     };
     let flagged = |text: String| text.replace(r#""tags""#, r#""deleted":true,"tags""#);
     let of_one_write = |text: String| text.replace(r#""tags""#, r#""write":1,"tags""#);
+    let skipped =
+        |number| format!(r#"{{"persistence_id":"skips","skipped":{}}}"#, line("skips", number, "x", 0).trim_end()) + "\n";
     [
+        of_one_write(skipped(1) + &lines("skips", 2..=2, "live") + &skipped(3)),
+        skipped(4),
+        skipped(5),
         flagged(lines("flagged", 1..=3, "x")),
         lines("marked-later", 1..=3, "x"),
         of_one_write(flagged(lines("half", 1..=1, "x")) + &lines("half", 2..=2, "live")),
@@ -290,9 +296,9 @@ async fn deleted_events_and_placeholders_are_invisible_after_every_command() {
 
             cluster.inject(|_| Fault::None);
             run(&cairn, &text).await;
-            assert_eq!(assert_only_live_events_are_visible(&cairn).await, 4);
+            assert_eq!(assert_only_live_events_are_visible(&cairn).await, 5);
             for (id, expected) in
-                [("flagged", [4, 3, 1]), ("marked-later", [4, 3, 2]), ("emptied", [7; 3]), ("overtaken", [9; 3])]
+                [("flagged", [4, 3, 1]), ("marked-later", [4, 3, 2]), ("emptied", [7; 3]), ("overtaken", [9, 9, 0])]
             {
                 let head = cairn.journal(id).unwrap().highest().await.unwrap();
                 assert_eq!([head.highest.0, head.deleted_to.0, head.removed_to.0], expected, "{id} after command {last_command}");
@@ -306,10 +312,39 @@ async fn deleted_events_and_placeholders_are_invisible_after_every_command() {
 
 #[tokio::test(start_paused = true)]
 async fn resent_batch_with_placeholders_is_complete() {
-    for lost in 0..16 {
+    for lost in 0..20 {
         let (cluster, mut commands) = (MemoryCairn::new(), 0..);
         cluster.inject(move |_| if commands.next() == Some(lost) { Fault::LoseAnswer } else { Fault::None });
-        assert_eq!(run(&cluster.client(), &with_deletions()).await, Imported { stored: 13, ..Imported::default() }, "{lost}");
+        assert_eq!(run(&cluster.client(), &with_deletions()).await, Imported { stored: 18, ..Imported::default() }, "{lost}");
+    }
+}
+
+#[tokio::test]
+async fn dry_run_counts_each_event_once_and_changes_nothing() {
+    let cairn = MemoryCairn::new().client();
+    let own = lines("a", 11..=15, "x") + &lines("a", 21..=25, "x");
+    run(&cairn, &own).await;
+    let before = exported(&cairn).await;
+    let text = (own + &lines("a", 26..=27, "x")).replace(r#""tags""#, r#""deleted":true,"tags""#)
+        + r#"{"persistence_id":"a","deleted_to":27,"removed_to":13}"#;
+    let settings = ImportSettings { audits_deletions: true, is_dry_run: true, window_inputs_max: 3, ..settings() };
+    let expected = Imported { stored: 2, already_present: 10, deleted: 10, permanently_deleted: 3, ..Imported::default() };
+    assert_eq!(run_with(&cairn, &text, settings).await.unwrap().0, expected);
+    assert_eq!(exported(&cairn).await, before);
+}
+
+#[tokio::test]
+async fn import_neither_skips_nor_shows_an_event_that_the_cluster_has() {
+    let live = lines("a", 1..=1, "x");
+    let skipped = format!(r#"{{"persistence_id":"a","skipped":{live}}}"#);
+    for (first, second, expected) in [
+        (&live, &skipped, Imported { skipped_for_different_event: 1, incomplete_journals: 1, ..Imported::default() }),
+        (&skipped, &live, Imported { skipped_as_deleted: 1, ..Imported::default() }),
+    ] {
+        let cairn = MemoryCairn::new().client();
+        run(&cairn, first).await;
+        let before = exported(&cairn).await;
+        assert_eq!((run(&cairn, second).await, exported(&cairn).await), (expected, before));
     }
 }
 

@@ -5,7 +5,8 @@
 //! - Concurrent deletions do not fail an export. Events deleted before they are read are omitted, and the journal's deletion marks
 //!   cover them and all earlier ones.
 //! - A deletion never leaves the start of an atomic write in the export without its end.
-//! - Events are as readers see them. If a journal's last event is skipped, its marks keep the highest sequence number.
+//! - A replaced event has its replacement. A skipped one is exported whole, or the export fails, unless it is asked to omit them.
+//!   A journal's marks then keep its highest sequence number.
 //! - A journal that has events throughout the export is included.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +15,7 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use cairn_client::{Error, Listing, Replay};
-use cairn_machine::{PersistenceId, SequenceNumber, ShardId, StoredEvent, TimeRange};
+use cairn_machine::{PersistenceId, SequenceNumber, ShardId, StoredEvent, TimeRange, Timestamp};
 use futures::{FutureExt, Stream, TryFutureExt, TryStreamExt};
 use tokio::sync::Semaphore;
 
@@ -29,8 +30,6 @@ const SHORT_EVENTS_MAX: u64 = 256;
 const LONG_REPLAY_WEIGHT: u32 = 8;
 /// The buffer is flushed at the first atomic write boundary after it reaches this size.
 const BUFFER_BYTES: usize = 256 * 1024;
-
-const ALL: Range = Range { include_deleted: true, ..Range::ALL };
 
 /// Order of the exported events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -50,6 +49,15 @@ pub struct Selection<'a> {
     pub times: TimeRange,
     /// The order.
     pub order: Order,
+    /// Whether to include skipped events.
+    pub includes_skipped: bool,
+}
+
+impl Selection<'_> {
+    /// What is read of each journal.
+    fn range(self) -> Range {
+        Range { include_deleted: true, include_skipped: self.includes_skipped, ..Range::ALL }
+    }
 }
 
 /// The totals of an export.
@@ -57,6 +65,10 @@ pub struct Selection<'a> {
 pub struct Exported {
     /// The number of events.
     pub events: u64,
+    /// Those among them that are skipped.
+    pub skipped_events: u64,
+    /// Whether the selected times leave out an event whose time is unknown.
+    pub omits_undated: bool,
     /// Journals that have deleted events and snapshots. Their actors cannot recover without those.
     pub journals_needing_snapshots: u64,
 }
@@ -68,15 +80,15 @@ pub struct Exported {
 pub async fn export(source: &Source, selection: Selection<'_>, out: &mut impl Write, progress: impl Fn(u64)) -> Result<Exported> {
     let mut writer = LineWriter::new(out, selection.times, &progress);
     match selection.order {
-        Order::Id => by_id(source, selection.prefix, &mut writer).await?,
+        Order::Id => by_id(source, selection, &mut writer).await?,
         Order::Position => by_position(source, selection, &mut writer).await?,
     }
     writer.finish()
 }
 
-async fn by_id(source: &Source, prefix: &str, writer: &mut LineWriter<'_>) -> Result<()> {
-    let journals = source.journals(prefix).into_stream();
-    let mut started = std::pin::pin!(prefetched(journals, |listing| Events::start(source, listing, ALL.from)));
+async fn by_id(source: &Source, selection: Selection<'_>, writer: &mut LineWriter<'_>) -> Result<()> {
+    let journals = source.journals(selection.prefix).into_stream();
+    let mut started = std::pin::pin!(prefetched(journals, |listing| Events::start(source, listing, selection.range())));
     while let Some(events) = started.try_next().await? {
         events.write_all(writer).await?;
     }
@@ -104,15 +116,15 @@ struct Events<'a> {
     replay: Replay,
     /// The event that was read last, until it is written.
     next: Option<StoredEvent>,
-    /// The next sequence number to read.
-    from: SequenceNumber,
+    /// What is left to read.
+    rest: Range,
 }
 
 impl<'a> Events<'a> {
     /// Prefetches the first message.
-    async fn start(source: &'a Source, listing: Listing, from: SequenceNumber) -> Result<Self, Error> {
-        let replay = source.replay(&listing.persistence_id, Range { from, ..ALL });
-        let mut events = Self { source, listing, replay, next: None, from };
+    async fn start(source: &'a Source, listing: Listing, rest: Range) -> Result<Self, Error> {
+        let replay = source.replay(&listing.persistence_id, rest);
+        let mut events = Self { source, listing, replay, next: None, rest };
         events.advance().await.map(|_| events)
     }
 
@@ -131,7 +143,7 @@ impl<'a> Events<'a> {
             let removed_to = self.source.journal(persistence_id).highest_acknowledged().await?.removed_to;
             (known.deleted_to, known.removed_to) = (deleted_to, removed_to.min(deleted_to));
         }
-        let highest = self.replay.end().map(|end| end.highest).filter(|highest| *highest >= self.from);
+        let highest = self.replay.end().map(|end| end.highest).filter(|highest| *highest >= self.rest.from);
         writer.write_marks(self.listing, highest)
     }
 
@@ -143,12 +155,12 @@ impl<'a> Events<'a> {
                 // The new replay starts after the deleted range, so only another deletion can repeat this.
                 Err(Error::Gone { .. }) => {
                     was_overtaken = true;
-                    self.replay = self.source.replay(&self.listing.persistence_id, Range { from: self.from, ..ALL });
+                    self.replay = self.source.replay(&self.listing.persistence_id, self.rest);
                 }
                 next => break next?,
             }
         };
-        self.from = self.next.as_ref().map_or(self.from, |next| SequenceNumber(next.event.sequence_number.0 + 1));
+        self.rest.from = self.next.as_ref().map_or(self.rest.from, |next| SequenceNumber(next.event.sequence_number.0 + 1));
         Ok(was_overtaken)
     }
 }
@@ -160,6 +172,11 @@ async fn by_position(source: &Source, selection: Selection<'_>, writer: &mut Lin
     let (count, mut shards) = (source.shards().await?, Vec::new());
     for shard in 0..count {
         let request = source.subscribe(ShardId(shard), count).prefix(selection.prefix).include_deleted();
+        let request = if selection.includes_skipped { request.include_skipped() } else { request };
+        if !selection.times.contains(Timestamp::UNKNOWN) {
+            let mut undated = request.clone().since(Timestamp::UNKNOWN).until(Timestamp::UNKNOWN).current().start();
+            writer.totals.omits_undated |= undated.next().await?.is_some();
+        }
         let mut events = request.since(selection.times.since).until(selection.times.until).current().start();
         shards.push((events.next().await?, events));
     }
@@ -176,28 +193,28 @@ async fn by_position(source: &Source, selection: Selection<'_>, writer: &mut Lin
             *next = events.next().await?;
         }
     }
-    if selection.times == TimeRange::ALL { write_marks(source, selection.prefix, &exported, writer).await } else { Ok(()) }
+    if selection.times == TimeRange::ALL { write_marks(source, selection, &exported, writer).await } else { Ok(()) }
 }
 
 /// Writes the deletion marks. If they cover all that was exported of a journal, its later events come first. A durable state that
 /// is updated during the export would otherwise be lost.
-async fn write_marks(source: &Source, prefix: &str, exported: &Ranges, writer: &mut LineWriter<'_>) -> Result<()> {
-    let mut journals = source.journals(prefix);
+async fn write_marks(source: &Source, selection: Selection<'_>, exported: &Ranges, writer: &mut LineWriter<'_>) -> Result<()> {
+    let (mut journals, all) = (source.journals(selection.prefix), selection.range());
     while let Some(listing) = journals.next().await? {
         let (id, known) = (&listing.persistence_id, &listing.known);
         let (first, last) = exported.get(&key_of(id)).copied().unwrap_or_default();
         if known.removed_to < known.deleted_to && known.deleted_to < first {
-            let omitted = source.replay(id, Range { to: known.deleted_to, ..ALL }).next().await?;
+            let omitted = source.replay(id, Range { to: known.deleted_to, ..all }).next().await?;
             ensure!(
                 omitted.is_none(),
                 "a node before version 0.3 left out the deleted events of {id:?}; upgrade it, or use --order id"
             );
         }
         if known.deleted_to.0 > 0 && known.deleted_to >= last && known.highest > last.max(known.removed_to) {
-            Events::start(source, listing, SequenceNumber(last.0 + 1)).await?.write_all(writer).await?;
+            Events::start(source, listing, Range { from: SequenceNumber(last.0 + 1), ..all }).await?.write_all(writer).await?;
         } else if known.highest > last.max(known.removed_to) {
-            // The later events are new, or skipped.
-            let later = Range { from: SequenceNumber(last.0 + 1), to: known.highest, ..ALL };
+            // The later events are new, or skipped and omitted.
+            let later = Range { from: SequenceNumber(last.0 + 1), to: known.highest, ..all };
             let skipped = match source.replay(id, later).next().await {
                 Err(Error::Gone { .. }) => None,
                 next => next?.is_none().then_some(known.highest),
@@ -240,6 +257,14 @@ impl<'a> LineWriter<'a> {
             self.close_write()?;
         }
         if self.times.contains(event.timestamp) {
+            if event.repair.withheld {
+                let message = format!(
+                    "event {} of {persistence_id:?} is skipped, and only the role `admin` may read it; use such a token, or leave \
+                     skipped events out with --without-skipped",
+                    event.event.sequence_number
+                );
+                return Err(Error::Denied { message }.into());
+            }
             if event.deleted {
                 // An import refuses a deleted event after a live one. The marks cover a deletion during the export.
                 event.deleted = !self.live.contains(&key_of(persistence_id));
@@ -247,6 +272,8 @@ impl<'a> LineWriter<'a> {
                 self.live.insert(key_of(persistence_id));
             }
             self.open.push(EventLine::of(persistence_id, event));
+        } else {
+            self.totals.omits_undated |= !event.timestamp.is_known();
         }
         Ok(())
     }
@@ -275,6 +302,7 @@ impl<'a> LineWriter<'a> {
         // A write whose first events are deleted is named as an import would store it.
         let (first, count) = (self.open.first().map(|first| first.event.sequence_number), self.open.len());
         for line in self.open.drain(..) {
+            self.totals.skipped_events += u64::from(line.is_skipped);
             EventLine { write: first.unwrap_or(line.write), write_events: Some(count), ..line }.render(&mut self.buffer);
         }
         self.totals.events += count as u64;
@@ -331,7 +359,7 @@ mod tests {
     /// Exports while `change` runs at the first flush. Returns the events and each journal's `deleted_to`.
     async fn exported_under(cluster: &MemoryCairn, order: Order, change: impl Future<Output = ()>) -> (Vec<EventLine>, Vec<u64>) {
         let mut out = ChangeOnFirstWrite { change: Some(change), lines: Vec::new() };
-        let selection = Selection { prefix: "", times: TimeRange::ALL, order };
+        let selection = Selection { prefix: "", times: TimeRange::ALL, order, includes_skipped: true };
         let exported = export(&Source::cluster(cluster.client()), selection, &mut out, |_| {}).await;
         crate::jsonl::input::Inputs::new(&out.lines[..]).check(None).await.expect("an import accepts it");
         let (mut events, mut marks) = (Vec::new(), Vec::new());

@@ -3,6 +3,9 @@
 //! Each line is one event, or the deletion marks of a journal. `timestamp_ms` and `event` together form a payload that is stored verbatim, so that an export
 //! reproduces the line byte for byte. Any other payload is written as `payload`, with its bytes in base64.
 //!
+//! The line of a skipped event is nested in deletion marks that delete nothing. So a reader that does not know of skipped events
+//! passes over it, or refuses the field, and never takes it for a live event.
+//!
 //! Invariants
 //! - Parsing a rendered line returns the same event. Rendering a parsed line returns the same bytes, if the line was in canonical
 //!   form: fields in the order below, with no spaces between them.
@@ -36,8 +39,9 @@ const MESSAGE_BYTES_MAX: usize = 460;
 pub const FORMAT: &str = r#"Each line is one event, with either a serialized payload or free-form JSON:
 {"persistence_id":"a|1","sequence_number":1,"payload":{"serializer_id":4202,"manifest":"paid#1","base64":"eyJjZW50cyI6NX0="}}
 {"persistence_id":"b|1","sequence_number":1,"timestamp_ms":1388326658000,"event":{"cents":5}}
-Optional: write, write_events, stored, writer, deleted, adapter_manifest,
-metadata, tags. A line with deleted_to, removed_to or highest deletes events.
+Optional: write, write_events, stored, writer, deleted, replaced, metadata,
+adapter_manifest, tags. A line with skipped holds the line of a skipped event.
+A line with deleted_to, removed_to or highest deletes events; try --dry-run.
 It is safe to repeat, and fences running actors. See ops/docs/import-export.md."#;
 
 /// One line.
@@ -64,10 +68,14 @@ pub struct EventLine {
     pub origin: Origin,
     /// Whether it is logically deleted.
     pub is_deleted: bool,
+    /// Whether it is skipped.
+    pub is_skipped: bool,
+    /// Whether its content is a replacement. An import stores that as the event's own.
+    pub is_replaced: bool,
 }
 
 #[derive(Default, Deserialize, Serialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "the line of an event")]
 struct Text<'a> {
     #[serde(borrow)]
     persistence_id: Cow<'a, str>,
@@ -83,12 +91,16 @@ struct Text<'a> {
     writer: Option<Cow<'a, str>>,
     #[serde(default, deserialize_with = "or_default", skip_serializing_if = "std::ops::Not::not")]
     deleted: bool,
+    #[serde(default, deserialize_with = "or_default", skip_serializing_if = "std::ops::Not::not")]
+    replaced: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     deleted_to: Option<Integer<u64>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     removed_to: Option<Integer<u64>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     highest: Option<Integer<u64>>,
+    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    skipped: Option<Box<Text<'a>>>,
     #[serde(borrow, default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     timestamp_ms: Option<&'a RawValue>,
     #[serde(borrow, default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
@@ -179,6 +191,9 @@ pub enum LineError {
          and a `highest` that is no lower"
     )]
     Deletion,
+    /// A record mixes a skipped event with something else.
+    #[error("`skipped` must hold the line of one event with the same `persistence_id`, in a record that deletes nothing")]
+    Skipped,
     /// `stored` is not a time.
     #[error("stored: expected a time with its offset, such as \"2026-01-31T12:00:00.123456Z\"")]
     Time,
@@ -216,7 +231,23 @@ impl Line {
     /// # Errors
     /// If the line is invalid.
     pub fn parse(text: &str) -> Result<Self, LineError> {
-        let text: Text<'_> = fields::parse(text).map_err(|error| fields::explain(text, Kind::Event, error))?;
+        let mut text: Text<'_> = fields::parse(text).map_err(|error| fields::explain(text, Kind::Event, error))?;
+        let Some(skipped) = text.skipped.take() else { return Self::of(text) };
+        text.deleted_to.get_or_insert(Integer(0));
+        let is_nested_again = skipped.skipped.is_some();
+        match (Self::of(text), Self::of(*skipped)?) {
+            (Ok(Self::Deletion(marks)), Self::Event(line))
+                if !is_nested_again
+                    && marks.persistence_id == line.persistence_id
+                    && marks.deleted_to.max(marks.highest).0 == 0 =>
+            {
+                Ok(Self::Event(Box::new(EventLine { is_skipped: true, ..*line })))
+            }
+            _ => Err(LineError::Skipped),
+        }
+    }
+
+    fn of(text: Text<'_>) -> Result<Self, LineError> {
         let is_absent = |field: Option<&RawValue>| field.is_none_or(|json| json.get() == "null");
         let persistence_id = PersistenceId::new(&*text.persistence_id)?;
         if text.deleted_to.or(text.removed_to).or(text.highest).is_some() {
@@ -263,6 +294,8 @@ impl Line {
                 writer: text.writer.map(|writer| WriterId::new(&*writer)).transpose()?,
             },
             is_deleted: text.deleted,
+            is_skipped: false,
+            is_replaced: text.replaced,
         })))
     }
 }
@@ -277,6 +310,8 @@ impl EventLine {
             event: stored.event,
             origin: Origin { timestamp: Some(stored.timestamp), writer: Some(stored.writer) },
             is_deleted: stored.deleted,
+            is_skipped: stored.repair.skipped,
+            is_replaced: stored.repair.replaced,
         }
     }
 
@@ -292,6 +327,7 @@ impl EventLine {
             stored: self.origin.timestamp.map(times::time),
             writer: self.origin.writer.as_ref().map(|writer| writer.as_str().into()),
             deleted: self.is_deleted,
+            replaced: self.is_replaced,
             timestamp_ms: line.as_ref().map(|line| line.timestamp_ms),
             event: line.as_ref().map(|line| line.event),
             payload: line.is_none().then(|| PayloadText::encode(&event.payload)),
@@ -300,7 +336,13 @@ impl EventLine {
             tags: event.tags.clone(),
             ..Text::default()
         };
-        text.render(out);
+        if self.is_skipped {
+            let (persistence_id, nothing) = (text.persistence_id.clone(), Some(Integer(0)));
+            Text { persistence_id, deleted_to: nothing, removed_to: nothing, skipped: Some(Box::new(text)), ..Text::default() }
+                .render(out);
+        } else {
+            text.render(out);
+        }
     }
 }
 
@@ -402,6 +444,9 @@ mod tests {
         );
         round_trips(r#"{"persistence_id":"a\"\u0000é","sequence_number":7,"write":5,"timestamp_ms":-1,"event":null}"#);
         round_trips(r#"{"persistence_id":"a","deleted_to":7,"removed_to":5}"#);
+        round_trips(
+            r#"{"persistence_id":"a","deleted_to":0,"removed_to":0,"skipped":{"persistence_id":"a","sequence_number":7,"write":5,"timestamp_ms":1,"event":1.0}}"#,
+        );
     }
 
     #[test]
@@ -427,6 +472,8 @@ mod tests {
                 write_events: Some(2),
                 origin: Origin { timestamp: Some(Timestamp(1_388_326_658_000_001)), writer: Some(WriterId::default()) },
                 is_deleted: true,
+                is_skipped: manifest == "M",
+                is_replaced: true,
                 persistence_id: PersistenceId::new("p").expect("a valid id"),
                 write: SequenceNumber(3),
                 event: Event {
@@ -466,6 +513,12 @@ mod tests {
             (r#"{"position":1,"stored":"2026-01-31T12:00:00Z"}"#, "cairn journal export"),
             (r#"{"timestamp":1,"payload":{}}"#, "cairn snapshot import"),
             (r#"{"persistence_id":"a","deleted_to":1,"removed_to":2}"#, "no higher"),
+            (r#"{"persistence_id":"a","skipped":{"persistence_id":"b","sequence_number":1,"event":1}}"#, "the same"),
+            (
+                r#"{"persistence_id":"a","deleted_to":1,"skipped":{"persistence_id":"a","sequence_number":1,"event":1}}"#,
+                "nothing",
+            ),
+            (r#"{"persistence_id":"a","sequence_number":1,"event":1,"skipped":true}"#, "skipped: invalid type"),
             (r#"{"persistence_id":"a","sequence_number":1,"event":1,"stored":"2026-01-31 12:00"}"#, "its offset"),
         ] {
             let found = Line::parse(text).expect_err(text).to_string();

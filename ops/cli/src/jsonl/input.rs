@@ -174,6 +174,7 @@ struct Open {
     events: Vec<Event>,
     origins: Vec<Origin>,
     deleted_to: SequenceNumber,
+    skipped: Vec<SequenceNumber>,
     /// Encoded size on the wire, which is what the node's limit applies to.
     bytes: usize,
 }
@@ -186,12 +187,16 @@ impl Open {
             return Err(InputError::BelowWrite { line, persistence_id, write, first: number });
         }
         let (events, origins, deleted_to) = (Vec::with_capacity(1), Vec::with_capacity(1), SequenceNumber(0));
-        let mut open = Self { line, persistence_id, write, declared: None, events, origins, deleted_to, bytes: 0 };
+        let mut open =
+            Self { line, persistence_id, write, declared: None, events, origins, deleted_to, skipped: Vec::new(), bytes: 0 };
         open.push(first).map(|()| open)
     }
 
     /// Checks the limits after every event, so that a file with a constant `write` is not read into memory.
-    fn push(&mut self, EventLine { mut event, origin, write_events, is_deleted, .. }: EventLine) -> Result<(), InputError> {
+    fn push(
+        &mut self,
+        EventLine { mut event, origin, write_events, is_deleted, is_skipped, .. }: EventLine,
+    ) -> Result<(), InputError> {
         if is_deleted {
             if self.events.last().is_some_and(|previous| previous.sequence_number > self.deleted_to) {
                 let (line, persistence_id) = (self.line, self.persistence_id.clone());
@@ -203,6 +208,7 @@ impl Open {
         event.tags.dedup();
         self.bytes += check_atomic_write(std::slice::from_ref(&event)).map_err(|source| self.error(source))?;
         self.declared = self.declared.max(write_events);
+        self.skipped.extend(is_skipped.then_some(event.sequence_number));
         self.events.push(event);
         self.origins.push(origin);
         check_size("events of an atomic write", self.events.len(), ATOMIC_WRITE_EVENTS_MAX)
@@ -217,7 +223,7 @@ impl Open {
         }
         let (events, origins) = (std::mem::take(&mut self.events), std::mem::take(&mut self.origins));
         let mut input = InputWrite::new(self.persistence_id.clone(), events, origins).map_err(|source| self.error(source))?;
-        input.deleted_to = self.deleted_to;
+        (input.deleted_to, input.skipped) = (self.deleted_to, self.skipped);
         Ok(Located { line, write, input: Input::Write(input) })
     }
 

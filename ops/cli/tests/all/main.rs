@@ -15,6 +15,7 @@ mod consumers;
 mod contexts;
 mod demo;
 mod directory_sync;
+mod import_export;
 mod input;
 mod inspecting;
 mod layering;

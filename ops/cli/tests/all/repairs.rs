@@ -4,21 +4,21 @@ use serde_json::{Value, json};
 
 use crate::support::{Cluster, RunResult};
 
-fn start() -> (tempfile::TempDir, Cluster) {
+pub fn start() -> (tempfile::TempDir, Cluster) {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Cluster::dev(dir.path(), &["--nodes", "1", "--shards", "2"]);
     (dir, cluster)
 }
 
-fn run(cluster: &Cluster, line: &str) -> RunResult {
+pub fn run(cluster: &Cluster, line: &str) -> RunResult {
     cluster.run(&Vec::from_iter(line.split(' ')))
 }
 
-fn records(cluster: &Cluster, line: &str) -> Vec<Value> {
+pub fn records(cluster: &Cluster, line: &str) -> Vec<Value> {
     run(cluster, &format!("-o json {line}")).ok().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-fn texts(cluster: &Cluster, id: &str) -> Vec<Value> {
+pub fn texts(cluster: &Cluster, id: &str) -> Vec<Value> {
     records(cluster, &format!("journal read {id}")).iter().map(|event| event["payload"]["text"].clone()).collect()
 }
 
@@ -159,28 +159,4 @@ fn mistakes_change_nothing() {
         assert!(refused.code == code && refused.err.contains(remedy), "{line}: {refused:?}");
     }
     assert_eq!((texts(&cluster, "a"), records(&cluster, "audit ls")), (vec![json!("one")], Vec::new()));
-}
-
-#[test]
-fn export_and_import_keep_repairs_and_the_number_of_a_skipped_last_event() {
-    let (_dir, source) = start();
-    for id in ["last", "deleted", "all"] {
-        run(&source, &format!("journal append {id} one two three --atomic")).ok();
-        run(&source, &format!("journal replace {id} 1 --text new")).ok();
-        run(&source, &format!("journal skip {id} 3")).ok();
-    }
-    for line in ["journal delete-to deleted all", "journal skip all 1", "journal skip all 2"] {
-        run(&source, line).ok();
-    }
-    let expected = run(&source, "journal export").ok();
-    for order in ["id", "position"] {
-        let ((_dir, target), exported) = (start(), run(&source, &format!("journal export --order {order}")).ok());
-        for _first_and_repeated in 0..2 {
-            target.run_with_input(&["journal", "import", "-"], exported.as_bytes()).ok();
-            assert_eq!(run(&target, "journal export").ok(), expected);
-        }
-        assert_eq!(texts(&target, "last"), ["new", "two"]);
-        assert!(records(&target, "journal ls").iter().all(|journal| journal["highest"] == 3));
-        assert_eq!(records(&target, "journal read deleted --deleted").len(), 2);
-    }
 }

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use anyhow::anyhow;
-use cairn_machine::PersistenceId;
+use cairn_client::Deletion;
+use cairn_machine::{PersistenceId, SequenceNumber};
 use cairn_node::internals::{Clock, SystemClock};
 use clap::Args;
 use indicatif::ProgressBar;
@@ -20,7 +21,7 @@ use crate::jsonl::input::Inputs;
 use crate::jsonl::input_file::{self, InputFile};
 use crate::jsonl::output_file;
 use crate::output::eprint_line;
-use crate::text::times::EventTimes;
+use crate::text::times::{EventTimes, note_undated};
 
 /// Arguments of `cairn journal import`.
 #[derive(Debug, Args)]
@@ -33,6 +34,9 @@ pub struct ImportArguments {
     /// Ignore the file's times and writers.
     #[arg(long)]
     without_origins: bool,
+    /// Only report what it would store and delete.
+    #[arg(long)]
+    dry_run: bool,
     /// Maximum concurrent requests.
     #[arg(long, value_name = "N", default_value_t = 1024, value_parser = clap::value_parser!(u16).range(1..))]
     in_flight: u16,
@@ -49,6 +53,9 @@ pub struct ExportArguments {
     prefix: String,
     #[command(flatten)]
     times: EventTimes,
+    /// Leave out skipped events.
+    #[arg(long)]
+    without_skipped: bool,
     /// position (default), or id (with --local).
     #[arg(long, value_enum, hide_possible_values = true)]
     order: Option<Order>,
@@ -65,11 +72,13 @@ struct ImportedView {
     /// These two describe the input.
     atomic_writes: u64,
     journals_with_gaps: u64,
+    dry_run: bool,
 }
 
 #[derive(Serialize)]
 struct ExportedView {
     events: u64,
+    skipped_events: u64,
     file: String,
 }
 
@@ -80,6 +89,13 @@ impl Observer for ProgressBar {
 
     fn incomplete(&self, persistence_id: &PersistenceId, why: &str) {
         self.suspend(|| eprint_line(format_args!("cairn: {persistence_id:?}: {why}")));
+    }
+
+    fn deleted(&self, persistence_id: &PersistenceId, events: u64, to: SequenceNumber, deletion: Deletion) {
+        let how = if deletion == Deletion::Permanent { "permanently" } else { "logically" };
+        self.suspend(|| {
+            eprint_line(format_args!("cairn: {persistence_id:?}: the input deletes {events} event(s) up to {to} {how}"))
+        });
     }
 }
 
@@ -97,6 +113,8 @@ pub async fn import_file(arguments: &ImportArguments, options: &GlobalOptions) -
     let cairn = connect_for_upload(options).await?;
     let settings = ImportSettings {
         appends: arguments.append,
+        audits_deletions: true,
+        is_dry_run: arguments.dry_run,
         stores_origins: contents.has_origins && !arguments.without_origins,
         deleted_later: contents.deleted_later,
         requests_in_flight_max: arguments.in_flight.into(),
@@ -112,11 +130,23 @@ pub async fn import_file(arguments: &ImportArguments, options: &GlobalOptions) -
         ));
     }
     let (events, atomic_writes) = (totals.stored + totals.already_present, contents.atomic_writes);
-    let printed =
-        options.output.record(&ImportedView { events, totals, atomic_writes, journals_with_gaps: contents.journals_with_gaps });
+    let (journals_with_gaps, dry_run) = (contents.journals_with_gaps, arguments.dry_run);
+    let printed = options.output.record(&ImportedView { events, totals, atomic_writes, journals_with_gaps, dry_run });
     // A closed pipe must not hide the exit code.
-    totals.check_complete()?;
+    check_complete(totals.incomplete_journals, dry_run)?;
     printed
+}
+
+/// Ends an import's output. Fails with exit code 4 if a journal is incomplete.
+pub fn check_complete(incomplete_journals: u64, is_dry_run: bool) -> Result<(), ExitError> {
+    if !is_dry_run {
+        return Imported { incomplete_journals, ..Imported::default() }.check_complete();
+    }
+    eprint_line(format_args!("cairn: this was a dry run, and nothing was changed"));
+    match incomplete_journals {
+        0 => Ok(()),
+        count => Err(ExitError::new(Exit::Rejected, format!("{count} journal(s), named above, would not be imported in full"))),
+    }
 }
 
 /// Runs `cairn journal export`.
@@ -124,16 +154,20 @@ pub async fn import_file(arguments: &ImportArguments, options: &GlobalOptions) -
 /// # Errors
 /// If reading the events or writing the file fails.
 pub async fn export_file(arguments: &ExportArguments, options: &GlobalOptions) -> anyhow::Result<()> {
-    let ExportArguments { file, prefix, times, order, from } = arguments;
+    let ExportArguments { file, prefix, times, without_skipped, order, from } = arguments;
     let order = order.unwrap_or(if from.local { Order::Id } else { Order::Position });
     if from.local && order == Order::Position {
         // Only the leader can determine where a shard currently ends.
         return Err(anyhow!(ExitError::new(Exit::Usage, "--local cannot be used with --order position, which needs the leader")));
     }
-    let selection = Selection { prefix, times: times.range()?, order };
+    let selection = Selection { prefix, times: times.range()?, order, includes_skipped: !without_skipped };
     // Open the file first, because connecting may take until the deadline.
     let to = atomic_file::open(file)?;
     let source = from.source(options).await?;
+    if !without_skipped && source.omits_skipped().await {
+        eprint_line(format_args!("cairn: a node before version 0.4 leaves out skipped events, if there are any"));
+    }
+    let mut skipped_events = 0;
     // Nothing is awaited once the file is in place. A signal at that point would report a failed export.
     let exported = output_file::write(to, file, "events", async |mut out, on_progress| {
         let exported = export(&source, selection, &mut out, on_progress).await?;
@@ -143,8 +177,12 @@ pub async fn export_file(arguments: &ExportArguments, options: &GlobalOptions) -
                 exported.journals_needing_snapshots
             ));
         }
+        if exported.omits_undated {
+            note_undated();
+        }
+        skipped_events = exported.skipped_events;
         Ok(exported.events)
     });
     let Some(events) = exported.await? else { return Ok(()) };
-    options.output.record(&ExportedView { events, file: file.display().to_string() })
+    options.output.record(&ExportedView { events, skipped_events, file: file.display().to_string() })
 }

@@ -108,6 +108,7 @@ pub async fn read(arguments: &ReadArguments, options: &GlobalOptions) -> anyhow:
         from: number("--from", arguments.from)?,
         to: arguments.to.map_or(Ok(SequenceNumber::MAX), |to| number("--to", to))?,
         include_deleted: arguments.deleted,
+        include_skipped: false,
     };
     if arguments.last.is_none() && !arguments.backward && times == TimeRange::ALL {
         // A replay is faster.

@@ -61,7 +61,7 @@ pub struct OffsetsArguments {
     #[arg(long, value_name = "KEY=A-B", value_parser = parse_instance, requires = "projection")]
     key: Vec<Instance>,
     /// R2DBC: the projections' time-window.
-    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = cairn_node::internals::times::duration)]
     time_window: Option<Duration>,
     /// R2DBC: go back to an event that was missed.
     #[arg(long)]

@@ -25,9 +25,10 @@ use crate::atomic_file;
 use crate::client::cluster::connect_for_upload;
 use crate::client::source::Source;
 use crate::commands::journal::FromNode;
+use crate::commands::journal::import_export::check_complete;
 use crate::global_options::GlobalOptions;
 use crate::import::snapshots::{self, Found};
-use crate::import::{self, ImportSettings, Imported, Input, InputDeletion, Observer, key_of};
+use crate::import::{self, ImportSettings, Input, InputDeletion, Observer, key_of};
 use crate::jsonl::fields::{self, Integer, Kind};
 use crate::jsonl::format::{LineError, PayloadText};
 use crate::jsonl::input_file::{self, InputFile};
@@ -85,10 +86,13 @@ struct Counts {
     snapshots: u64,
     stored: u64,
     already_present: u64,
+    /// Those among `stored` that overwrote a different snapshot.
+    replaced: u64,
     /// In a journal that has a different snapshot at one of their numbers.
     skipped_for_different_snapshot: u64,
     emptied_journals: u64,
     incomplete_journals: u64,
+    dry_run: bool,
 }
 
 #[derive(Serialize)]
@@ -191,15 +195,16 @@ impl From<Snapshot> for Text {
 pub(super) async fn import_file(
     path: &Path,
     replaces: bool,
+    is_dry_run: bool,
     options: &GlobalOptions,
     connected: &mut Option<Cairn>,
 ) -> anyhow::Result<()> {
     // Open the file first, because connecting may take until the deadline.
     let mut file = InputFile::open(path).await?;
     let cairn = connected.insert(connect_for_upload(options).await?);
-    let counts = import(&mut file, cairn, replaces).await.map_err(|error| input_file::stopped(path, error))?;
+    let counts = import(&mut file, cairn, replaces, is_dry_run).await.map_err(|error| input_file::stopped(path, error))?;
     let printed = options.output.record(&counts);
-    Imported { incomplete_journals: counts.incomplete_journals, ..Imported::default() }.check_complete()?;
+    check_complete(counts.incomplete_journals, is_dry_run)?;
     printed
 }
 
@@ -221,7 +226,7 @@ fn snapshots_in(
 }
 
 /// Imports every line of `file`. Unless it `replaces`, a journal with a different snapshot gets none.
-async fn import(file: &mut InputFile, cairn: &Cairn, replaces: bool) -> anyhow::Result<Counts> {
+async fn import(file: &mut InputFile, cairn: &Cairn, replaces: bool, is_dry_run: bool) -> anyhow::Result<Counts> {
     let (mut counts, mut is_present, mut left_alone) = (Counts::default(), Vec::new(), HashSet::new());
     let checked = file.read("check", async |text, bar| {
         let compare = async |(_, id): (u64, PersistenceId), snapshot: NewSnapshot| {
@@ -229,6 +234,7 @@ async fn import(file: &mut InputFile, cairn: &Cairn, replaces: bool) -> anyhow::
         };
         let record = |(found, id, number): (Found, PersistenceId, SequenceNumber)| {
             is_present.push(found == Found::Same);
+            counts.replaced += u64::from(found == Found::Different && replaces);
             if found == Found::Different && !replaces && left_alone.insert(key_of(&id)) {
                 let why = format!(
                     "the cluster has a different snapshot at {number}, so the journal is left alone; --replace overwrites it"
@@ -250,7 +256,8 @@ async fn import(file: &mut InputFile, cairn: &Cairn, replaces: bool) -> anyhow::
                     _ => None,
                 }))
             });
-            import::import(deletions, cairn, &ImportSettings::new(), bar).await
+            let settings = ImportSettings { audits_deletions: true, is_dry_run, ..ImportSettings::new() };
+            import::import(deletions, cairn, &settings, bar).await
         });
         counts.incomplete_journals += emptied.await?.incomplete_journals;
     }
@@ -263,12 +270,16 @@ async fn import(file: &mut InputFile, cairn: &Cairn, replaces: bool) -> anyhow::
             ready(!is_present && !is_left_alone)
         });
         let save = async |(line, id): (u64, PersistenceId), snapshot| {
-            cairn.journal_of(id.clone()).save_snapshot(snapshot).await.with_context(|| format!("store line {line}, of {id:?}"))
+            if !is_dry_run {
+                let saved = cairn.journal_of(id.clone()).save_snapshot(snapshot).await;
+                saved.with_context(|| format!("store line {line}, of {id:?}"))?;
+            }
+            Ok(())
         };
-        snapshots::for_each(new, save, |_| counts.stored += 1).await
+        snapshots::for_each(new, save, |()| counts.stored += 1).await
     });
     saved.await?;
-    Ok(Counts { snapshots: counts.stored + counts.already_present, ..counts })
+    Ok(Counts { snapshots: counts.stored + counts.already_present, dry_run: is_dry_run, ..counts })
 }
 
 fn parse(line: &str) -> Result<(PersistenceId, ParsedLine), LineError> {
@@ -320,7 +331,7 @@ mod tests {
     async fn imported(text: impl AsRef<[u8]>, cairn: &Cairn, replaces: bool) -> anyhow::Result<Counts> {
         let saved = tempfile::NamedTempFile::new().expect("a temporary file");
         std::fs::write(&saved, text).expect("is written");
-        import(&mut InputFile::open(saved.path()).await.expect("opens"), cairn, replaces).await
+        import(&mut InputFile::open(saved.path()).await.expect("opens"), cairn, replaces, false).await
     }
 
     async fn exported(cairn: &Cairn, prefix: &str) -> Vec<u8> {
