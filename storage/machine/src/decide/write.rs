@@ -187,7 +187,8 @@ impl<V: View> Attempt<'_, V> {
                 skips.push(skip(marks.skipped, digest));
             }
             if let Some(last) = skips.last() {
-                (self.head.repaired_to, self.head.revisions) = (last.sequence_number, self.head.revisions.wrapping_add(1));
+                (self.head.repaired_to, self.head.revisions) =
+                    (last.sequence_number, self.head.revisions.wrapping_add(skips.len() as u32));
             }
             self.changes.extend(skips.into_iter().map(|repair| Change::PutRepair { journal, repair }));
         }

@@ -252,12 +252,16 @@ fn version_2_encoding_is_unchanged() {
     };
     let import = Batch { moment: Timestamp(7), commands: vec![Command::Write(write.clone())] };
     check("format-v2/import", &import, &import.encode(), Batch::decode);
-    for (file, skipped) in [("format-v2/import-with-marks", 0), ("format-v2/import-with-skip", 2)] {
+    for (file, skipped, skipped_events) in [
+        ("format-v2/import-with-marks", 0, vec![]),
+        ("format-v2/import-with-skip", 2, vec![]),
+        ("format-v3/import-with-skips", 2, vec![SequenceNumber(1)]),
+    ] {
         let marks = DeleteMarks {
             deleted_to: SequenceNumber(2),
             removed_to: SequenceNumber(1),
             skipped: SequenceNumber(skipped),
-            skipped_events: Vec::new(),
+            skipped_events,
         };
         let import = Batch { commands: vec![Command::Write(Write { marks: Some(Box::new(marks)), ..write.clone() })], ..import };
         check(file, &import, &import.encode(), Batch::decode);
