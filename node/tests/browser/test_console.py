@@ -484,9 +484,10 @@ class AccessControl(Console):
         self.append("order|1", "placed")
         self.append("invoice|1", "private")
         cluster.cairn("consumer", "create", "billing")
+        cluster.cairn("journal", "skip", "invoice|1", "1")
 
         for name, pages in {
-            "operator": {"storage": (200, "2 events"), "audit": (200, "consumer create"), "consumers": (200, "billing")},
+            "operator": {"storage": (200, "2 events"), "audit": (200, "journal skip"), "consumers": (200, "billing")},
             "support": {"storage": (200, "1 event "), "audit": (403, "the role admin"), "consumers": (200, "that you may see")},
             "unlisted": dict.fromkeys(["storage", "audit", "consumers"], (401, "Sign in")),
         }.items():
