@@ -36,13 +36,11 @@ pub const LINE_MANIFEST: &str = "cairn.line.v1";
 const MESSAGE_BYTES_MAX: usize = 460;
 
 /// Footer of `cairn journal import --help`.
-pub const FORMAT: &str = r#"Each line is one event, with either a serialized payload or free-form JSON:
-{"persistence_id":"a|1","sequence_number":1,"payload":{"serializer_id":4202,"manifest":"paid#1","base64":"eyJjZW50cyI6NX0="}}
-{"persistence_id":"b|1","sequence_number":1,"timestamp_ms":1388326658000,"event":{"cents":5}}
-Optional: write, write_events, stored, writer, deleted, replaced, metadata,
-adapter_manifest, tags. A line with skipped holds the line of a skipped event.
-A line with deleted_to, removed_to or highest deletes events; try --dry-run.
-It is safe to repeat, and fences running actors. See ops/docs/import-export.md."#;
+pub const FORMAT: &str = r#"{"persistence_id":"a|1","sequence_number":1,"payload":{"serializer_id":4202,"manifest":"paid#1","base64":"eyJjZW50cyI6NX0="}}
+{"persistence_id":"b|1","sequence_number":1,"event":{"cents":5}}
+Such lines can have timestamp_ms, write, write_events, stored, writer, deleted,
+replaced, skipped, adapter_manifest, metadata, tags. Lines with deleted_to,
+removed_to or highest delete. It fences actors. See ops/docs/import-export.md."#;
 
 /// One line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,7 +73,7 @@ pub struct EventLine {
 }
 
 #[derive(Default, Deserialize, Serialize)]
-#[serde(deny_unknown_fields, expecting = "the line of an event")]
+#[serde(deny_unknown_fields, expecting = "an event as an object")]
 struct Text<'a> {
     #[serde(borrow)]
     persistence_id: Cow<'a, str>,
@@ -192,7 +190,7 @@ pub enum LineError {
     )]
     Deletion,
     /// A record mixes a skipped event with something else.
-    #[error("`skipped` must hold the line of one event with the same `persistence_id`, in a record that deletes nothing")]
+    #[error("`skipped` must hold one event with the same `persistence_id`, in a record that deletes nothing")]
     Skipped,
     /// `stored` is not a time.
     #[error("stored: expected a time with its offset, such as \"2026-01-31T12:00:00.123456Z\"")]
