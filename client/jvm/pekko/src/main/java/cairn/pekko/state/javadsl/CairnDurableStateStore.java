@@ -259,7 +259,8 @@ public final class CairnDurableStateStore<A>
           if (end.getEventsCount() == 0 && end.getState().getHighest() > 0) {
             return erased(persistenceId, end.getState()).thenApply(Optional::of);
           }
-          Optional<Event> last = end.getEventsList().stream().findFirst().map(StoredEvent::getEvent);
+          Optional<Event> last =
+              end.getEventsList().stream().findFirst().map(StoredEvent::getEvent);
           if (last.isPresent() && !Revisions.isRevision(last.get())) {
             throw Revisions.collision(persistenceId);
           }
@@ -268,9 +269,9 @@ public final class CairnDurableStateStore<A>
   }
 
   /**
-   * An erased state reads as if its last revision were a deletion. Logically deleted events can come
-   * back, and a snapshot shows that the journal belongs to an event-sourced actor, so neither counts
-   * as erased.
+   * An erased state reads as if its last revision were a deletion. Logically deleted events can
+   * come back, and a snapshot shows that the journal belongs to an event-sourced actor, so neither
+   * counts as erased.
    */
   private CompletionStage<Event> erased(String persistenceId, ReplayEnd journal) {
     SnapshotCriteria any =
