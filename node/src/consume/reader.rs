@@ -65,12 +65,11 @@ impl Reader<'_> {
         loop {
             let PositionsPage { events: Page { events, deleted, .. }, next, is_at_end, is_cut } =
                 self.read::<Page>(shard, whole.reached, to, 1, !whole.events.is_empty()).await?;
-            let continues = |(id, first): &(PersistenceId, Event)| {
-                whole.events.last().is_some_and(|(last_id, last)| last_id == id && last.write_first == first.write_first)
-            };
-            // A deletion has overtaken the read, and taken the part that was read too.
-            if !events.first().is_some_and(continues) {
-                whole.deleted.extend(whole.events.drain(..).map(|(_, event)| event.position));
+            // The events so far are the start of one write. A deletion that has overtaken the read takes them too, but a skip does not.
+            if let Some((id, _)) = whole.events.first() {
+                let deleted_to = shard.head(id).await?.deleted_to;
+                let taken = whole.events.partition_point(|(_, event)| event.number <= deleted_to);
+                whole.deleted.extend(whole.events.drain(..taken).map(|(_, event)| event.position));
             }
             whole.events.extend(events);
             whole.deleted.extend(deleted);
