@@ -57,12 +57,21 @@ impl Maintenance for MaintenanceService {
             caller.authorize_every(Access::Delete, &request.persistence_id_prefix)?;
             let (prune, permit) = (Prune::new(&core, request.clone())?, core.list_request_permit()?);
             catch_up(&core, deadline).await?;
-            if !request.dry_run {
-                author?.record(&core, "journal prune", &request.persistence_id_prefix, &prune.describe()).await;
+            let (author, prefix) = ((!request.dry_run).then_some(author?), request.persistence_id_prefix);
+            // A prune that is interrupted has deleted some events, so its start has an entry of its own.
+            if let Some(author) = &author {
+                author.record(&core, "journal prune", &prefix, &format!("started: {}", prune.describe())).await;
             }
             Ok(produce(&self.core, permit, move |sink| async move {
                 let progress = Progress::default();
-                let scan = prune.run(&core, &progress);
+                let scan = async {
+                    let pruned = prune.run(&core, &progress).await?;
+                    if let Some((author, v1::Usage { events, journals, .. })) = author.as_ref().zip(pruned.deleted.as_ref()) {
+                        let detail = format!("ended: deleted {events} event(s) of {journals} journal(s)");
+                        author.record(&core, "journal prune", &prefix, &detail).await;
+                    }
+                    Ok(pruned)
+                };
                 report(&core, &sink, scan, |result| v1::PruneResponse { progress: Some(progress.get()), result }).await
             }))
         };

@@ -123,7 +123,7 @@ fn table(id: &str) -> Vec<Row> {
         row("Maintenance/Repair", None, ADMIN, ()),
         row("Maintenance/Undelete", None, ADMIN, ()),
         row("Maintenance/ListAudit", None, ADMIN, ()),
-        row("Maintenance/Delete", None, DELETE, about!(DeleteRequest {})),
+        row("Maintenance/Delete", None, DELETE, about!(DeleteRequest { what: Some(v1::delete_request::What::Events(Default::default())) })),
         row("Cluster/Status", None, AnyPrincipal, ()),
         row("Cluster/Add", None, ADMIN, ()),
         row("Cluster/Remove", None, ADMIN, v1::RemoveRequest { node_id: 99 }),
