@@ -163,7 +163,8 @@ impl Confirmation {
             Evidence::Plausible if self.has_asked => None,
             _ => Some(format!(
                 "the voters in the data directory of cluster {own} are not the listed peers, and most of those have not confirmed \
-                 it: start them, restart this node on its own directory, or correct the list"
+                 it: start them, restart this node on its own directory, or correct the list. If most nodes have moved, give each \
+                 the new peer addresses in `addresses.overrides`"
             )),
         }
     }
