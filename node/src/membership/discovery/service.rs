@@ -18,7 +18,8 @@ use crate::membership::changes::Changes;
 use crate::network::proto::discovery_server::{Discovery, DiscoveryServer};
 use crate::network::proto::{DiscoverRequest, DiscoverResponse, JoinRequest, JoinResponse, State};
 
-/// For an initial member that has only the first entry of each log, so that emptying it loses nothing.
+/// For an initial member whose logs have at most two entries: the members, and the version or a leader's empty entry. Emptying
+/// it loses nothing.
 const UNFINISHED_BOOTSTRAP_REMEDY: &str =
     "it has never stored a write; start the other initial members, or, if they were emptied, empty its data directory too";
 
@@ -67,7 +68,8 @@ impl MemberService {
         let deadline = tokio::time::Instant::now() + core.settings.request_deadline();
         for shard in &core.shards {
             core.barrier_of_member(shard, deadline).await.map_err(|failure| {
-                let is_unused = !self.response.founders.is_empty() && core.statuses().iter().all(|status| status.last == Some(0));
+                let is_unused =
+                    !self.response.founders.is_empty() && core.statuses().iter().all(|status| matches!(status.last, Some(0 | 1)));
                 let remedy = if is_unused { UNFINISHED_BOOTSTRAP_REMEDY } else { QUORUM_REMEDY };
                 let message = format!("it reaches no quorum in shard {} ({}): {remedy}", shard.id, failure.message);
                 Failure::new(Reason::Unavailable, message)
