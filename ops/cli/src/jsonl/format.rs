@@ -33,7 +33,7 @@ pub const LINE_SERIALIZER_ID: i32 = 0;
 pub const LINE_MANIFEST: &str = "cairn.line.v1";
 
 /// The longest message of the JSON parser, in bytes. It quotes names and values whole.
-const MESSAGE_BYTES_MAX: usize = 460;
+const MESSAGE_BYTES_MAX: usize = 510;
 
 /// Footer of `cairn journal import --help`.
 pub const FORMAT: &str = r#"{"persistence_id":"a|1","sequence_number":1,"payload":{"serializer_id":4202,"manifest":"paid#1","base64":"eyJjZW50cyI6NX0="}}
