@@ -15,7 +15,8 @@ pub(super) fn journal_events(store: &MemoryStore, follow: &mut Follow) -> Result
     truncate_to_message(&mut events, |stored| stored);
     // If there are no events, everything from `from` onward is deleted.
     follow.from = SequenceNumber(events.last().map_or(highest, |last| last.event.sequence_number).0 + 1);
-    let continues_at = events.last().and_then(|last| write_continues_at(store, &follow.persistence_id, last, |_| true));
+    let continues_at =
+        events.last().and_then(|last| write_continues_at(store, &follow.persistence_id, last, Skipped::Omitted, |_| true));
     let (events, write_goes_on_at) = (events.into_iter().map(Into::into).collect(), continues_at.map(Position::to_wire));
     Ok(Some(v1::FollowResponse { events, write_goes_on_at, ..Default::default() }))
 }
@@ -62,8 +63,9 @@ pub(super) fn shard_page(
     let is_in_slices =
         |name: &PersistenceId| follow.slices.is_none_or(|(min, max)| (min..=max).contains(&Slice::of(name).number()));
     events.retain(|(name, stored)| selects(name, stored) && has_tag(stored) && is_in_slices(name));
-    let continues_at =
-        events.last().and_then(|(name, last)| write_continues_at(store, name, last, |next| selects(name, next) && has_tag(next)));
+    let continues_at = events
+        .last()
+        .and_then(|(name, last)| write_continues_at(store, name, last, skipped, |next| selects(name, next) && has_tag(next)));
     follow.after = continues_at.map_or(reached, |next| Position(next.0 - 1));
     Ok(Some((events, continues_at)))
 }
@@ -78,13 +80,15 @@ fn write_continues_at(
     store: &MemoryStore,
     persistence_id: &PersistenceId,
     last: &StoredEvent,
+    skipped: Skipped,
     is_visible: impl Fn(&StoredEvent) -> bool,
 ) -> Option<Position> {
     let head = store.journal(persistence_id)?;
-    let Ok(write) = store.stored_write(head.journal, last.write_first);
-    let rest = write?.events_from(SequenceNumber(last.event.sequence_number.0 + 1), head.deleted_to);
+    let (write, repairs) = store.write_with_repairs(head.journal, last.event.sequence_number)?;
+    let rest = write.events_from(SequenceNumber(last.event.sequence_number.0 + 1), head.deleted_to);
     // A decoding error is reported by the next message.
-    rest.map_while(Result::ok).find(is_visible).map(|next| next.position)
+    rest.map_while(Result::ok)
+        .find_map(|mut next| (skipped.overlay(&repairs, &mut next) && is_visible(&next)).then_some(next.position))
 }
 
 /// Returns the next journals created in a shard, up to `state_to` if set, or `None` if there is nothing new.
