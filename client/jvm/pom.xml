@@ -6,7 +6,7 @@
 
   <groupId>cairn</groupId>
   <artifactId>cairn-parent</artifactId>
-  <version>0.3.0</version>
+  <version>0.4.0</version>
   <packaging>pom</packaging>
   <name>Cairn for the JVM</name>
   <description>Cairn's Java client, and its plugins for Apache Pekko and Akka</description>

@@ -34,7 +34,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: restore
-          image: cairn:0.3.0
+          image: cairn:0.4.0
           args:
             - restore
             # Add --at=TIME for an earlier restore point than the newest.

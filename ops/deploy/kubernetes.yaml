@@ -63,7 +63,7 @@ spec:
       containers:
         - name: cairn
           # Build it from ops/deploy/Dockerfile and push it to your registry.
-          image: cairn:0.3.0
+          image: cairn:0.4.0
           args:
             - node
             - --data-dir=/var/lib/cairn

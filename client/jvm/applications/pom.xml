@@ -17,7 +17,7 @@
   <properties>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <maven.compiler.release>25</maven.compiler.release>
-    <cairn.version>0.3.0</cairn.version>
+    <cairn.version>0.4.0</cairn.version>
   </properties>
 
   <build>

@@ -5,7 +5,7 @@
   <parent>
     <groupId>cairn</groupId>
     <artifactId>cairn-parent</artifactId>
-    <version>0.3.0</version>
+    <version>0.4.0</version>
   </parent>
 
   <artifactId>cairn-test-cluster</artifactId>
