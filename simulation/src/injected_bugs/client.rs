@@ -43,7 +43,7 @@ pub(crate) struct RewindEditor {
 
 impl RewindEditor {
     pub(crate) fn new(bug: Option<Bug>, id: &PersistenceId) -> Self {
-        let request = |from| v1::FollowRequest { persistence_id: id.to_string(), from, ..Default::default() }.encode_to_vec();
+        let request = |from| v1::FollowRequest { persistence_id: id.to_string(), from }.encode_to_vec();
         Self { requests: (bug == Some(Bug::RewindIgnored)).then(|| [1, 2].map(request)), has_resumed: Arc::default() }
     }
 
