@@ -40,10 +40,7 @@ impl<'a> Deleter<'a> {
             }
             Ok(())
         };
-        stream::iter(merged)
-            .map(Ok)
-            .try_for_each_concurrent(self.run.settings.requests_in_flight_max, |marks| delete(marks))
-            .await
+        stream::iter(merged).map(Ok).try_for_each_concurrent(self.run.settings.requests_in_flight_max, delete).await
     }
 
     async fn delete(&self, journal: &Journal, to: SequenceNumber, deletion: Deletion) -> Result<(), Error> {

@@ -110,7 +110,7 @@ impl<'a> Converter<'a> {
             self.convert_numbers(stored, numbers().await?).await?;
         }
         let Script { statements, converted, left_alone } = &mut self.script;
-        for name in self.selection.projections.iter().filter(|name| converted.iter().all(|each| each.name != **name)) {
+        if let Some(name) = self.selection.projections.iter().find(|name| converted.iter().all(|each| each.name != **name)) {
             if let Some(Projection { detail, .. }) = left_alone.iter().find(|each| each.name == *name) {
                 return Err(refused(format!("projection {name:?} cannot be converted: {detail}")));
             }

@@ -112,7 +112,7 @@ impl Progress {
                 *reached = keys[next.saturating_sub(1)..keys.len().min(next + 1)].iter().map(|key| key.latest).min();
             }
             if keys.len() == 1 {
-                ranges = vec![0..=SLICES - 1];
+                ranges = std::iter::once(0..=SLICES - 1).collect();
             }
         }
         let complete_since = earliest.iter().map(|times| times.iter().nth(1).copied().unwrap_or(i64::MAX)).collect();
