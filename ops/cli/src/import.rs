@@ -273,6 +273,20 @@ pub async fn import(
     settings: &ImportSettings,
     observer: &dyn Observer,
 ) -> anyhow::Result<Imported> {
+    import_confirmed(inputs, cairn, settings, observer, async || Ok(())).await
+}
+
+/// Like [`import`], but calls `confirm` after it has read the cluster for a window, and before it stores that window.
+///
+/// # Errors
+/// Also those of `confirm`.
+pub async fn import_confirmed(
+    inputs: impl Stream<Item = anyhow::Result<Input>>,
+    cairn: &Cairn,
+    settings: &ImportSettings,
+    observer: &dyn Observer,
+    confirm: impl AsyncFn() -> anyhow::Result<()>,
+) -> anyhow::Result<Imported> {
     let run = Run { cairn, shards: cairn.shards().await?, settings, observer, totals: RefCell::default() };
     let ((window_sender, mut windows), (plan_sender, mut plans)) = (mpsc::channel(1), mpsc::channel(1));
     let planning = async {
@@ -285,6 +299,7 @@ pub async fn import(
     let storing = async {
         let store = Store::new(&run);
         while let Some(plan) = plans.recv().await {
+            confirm().await?;
             store.store(plan).await?;
             observer.progressed(&run.totals.borrow());
         }

@@ -6,6 +6,8 @@
 //! - Whatever resembles persistence data is copied and compared, or [named](tables). A doubt is an [obstacle](obstacles).
 //! - Each event is stored with its offset in the source, by which the cluster notices and remembers a disorder.
 //! - Only journals whose writer is this source's are changed.
+//! - One run at a time holds the source's lock. It reads the cluster, [confirms](Source::confirm) the lock, and only then changes
+//!   what it has read. So a run that has lost the lock never takes the work of a later one for outdated.
 
 pub mod connection;
 mod journals;
@@ -92,6 +94,7 @@ pub async fn migrate(source: &Source, cairn: &Cairn, deletes_missing: bool) -> a
     let deleted = shown(progress::bar("deletions", count), async |bar| run.delete(&mut journals, bar).await).await?;
     let snapshots_stored = shown(progress::bar("snapshots", snapshots), async |bar| run.copy_snapshots(bar).await).await?;
     let verified = shown(progress::bar("compare", count), async |bar| verify::verify(&run, &mut journals, bar).await).await?;
+    source.confirm().await?;
     Ok(Migrated {
         account: run.survey.account,
         events_stored: events.stored,
@@ -124,7 +127,8 @@ impl Run<'_> {
         let source = rows.filter(|_| self.stores_offsets).map(|subject| recording::named(self.source, subject));
         let writer = self.source.writer.clone();
         let settings = ImportSettings { writer, appends: true, stores_origins: true, source, ..ImportSettings::new() };
-        let mut imported = import::import(inputs, self.cairn, &settings, bar).await?;
+        let confirm = async || self.source.confirm().await;
+        let mut imported = import::import_confirmed(inputs, self.cairn, &settings, bar, confirm).await?;
         if let Some(named) = settings.source.as_ref().filter(|_| imported.incomplete_journals == 0) {
             let point = if rows == Some(Subject::Events) { self.source.point.events } else { self.source.point.states };
             imported.out_of_order = imported.out_of_order.max(recording::finish(self.cairn, named, point).await?.into());
@@ -185,12 +189,17 @@ impl Run<'_> {
             let journal = self.cairn.journal_of(pair.id.clone());
             // A snapshot alone would not make the journal this source's.
             if pair.target.is_none() && !pair.source.snapshots.is_empty() {
+                self.source.confirm().await?;
                 journal.claim_as(self.source.writer.clone()).await?;
             }
             let mut inputs = missing_deletion(self.cairn, &pair).await?;
             unmarked.update(|count| count + u64::from(!inputs.is_empty() && pair.source.deleted_to.0 == 0));
             if pair.source.exists {
-                for number in removed_snapshots(self.cairn, &pair).await? {
+                let removed = removed_snapshots(self.cairn, &pair).await?;
+                if !removed.is_empty() {
+                    self.source.confirm().await?;
+                }
+                for number in removed {
                     journal.delete_snapshot(number, None).await?;
                 }
             } else {
@@ -212,12 +221,17 @@ impl Run<'_> {
 
     /// Empties a journal that the source lacks. The operator decided that, so it goes into the audit trail.
     async fn delete_missing(&self, pair: Pair) -> anyhow::Result<()> {
-        let Some(listing) = pair.target.as_ref().filter(|_| !pair.source.exists) else { return Ok(()) };
-        let maintenance = self.cairn.maintenance();
-        if listing.snapshots > 0 {
-            maintenance.delete_snapshots(&pair.id, Criteria::LATEST, false).await?;
+        if pair.source.exists {
+            return Ok(());
         }
-        if let Some(Input::Deletion(marks)) = missing_deletion(self.cairn, &pair).await?.pop() {
+        let newest = removed_snapshots(self.cairn, &pair).await?.into_iter().max();
+        let deletion = missing_deletion(self.cairn, &pair).await?.pop();
+        self.source.confirm().await?;
+        let maintenance = self.cairn.maintenance();
+        if let Some(sequence_number_max) = newest {
+            maintenance.delete_snapshots(&pair.id, Criteria { sequence_number_max, ..Criteria::LATEST }, false).await?;
+        }
+        if let Some(Input::Deletion(marks)) = deletion {
             maintenance.delete_events(&pair.id, marks.removed_to, Deletion::Permanent, false).await?;
         }
         Ok(())
@@ -230,6 +244,7 @@ impl Run<'_> {
             let (journal, number) = (self.cairn.journal_of(id.clone()), snapshot.sequence_number);
             let is_new = snapshots::compare(&journal, &snapshot).await? != Found::Same;
             if is_new {
+                self.source.confirm().await?;
                 journal.save_snapshot(snapshot).await.with_context(|| format!("copy snapshot {number} of {id:?}"))?;
             }
             bar.inc(1);

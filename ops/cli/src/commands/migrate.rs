@@ -9,7 +9,7 @@ use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
 use crate::migrate::connection::{explain, parse_url};
 use crate::migrate::migrate;
-use crate::migrate::source::Source;
+use crate::migrate::source::{Purpose, Source};
 use crate::migrate::survey::{disorder, dry_run};
 use crate::migrate::tables::TableNames;
 use crate::output::eprint_line;
@@ -56,7 +56,7 @@ pub async fn run(command: &MigrateCommand, options: &GlobalOptions) -> anyhow::R
 }
 
 async fn check(url: &str, tables: &TableNames, deletes_missing: bool, options: &GlobalOptions) -> anyhow::Result<()> {
-    let source = Source::open(parse_url(url)?, tables, options.deadline).await?;
+    let source = Source::open(parse_url(url)?, tables, Purpose::Inspect, options.deadline).await?;
     let found = dry_run(&source, &connect(options).await?, deletes_missing).await?;
     let printed = options.output.record(&found);
     let message = format!("a run would stop at the {} obstacle(s) above; nothing was changed", found.obstacles);
@@ -64,7 +64,7 @@ async fn check(url: &str, tables: &TableNames, deletes_missing: bool, options: &
 }
 
 async fn copy(url: &str, tables: &TableNames, deletes_missing: bool, options: &GlobalOptions) -> anyhow::Result<()> {
-    let source = Source::open(parse_url(url)?, tables, options.deadline).await?;
+    let source = Source::open(parse_url(url)?, tables, Purpose::Copy, options.deadline).await?;
     let migrated = migrate(&source, &connect_for_upload(options).await?, deletes_missing).await?;
     if migrated.account.left_for_next_run > 0 {
         eprint_line(format_args!("cairn: the application is still writing; stop it before the last run"));

@@ -1,10 +1,12 @@
 //! The source database, as of one moment, with a point in its order below which no transaction can still commit.
 
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use cairn_machine::WriterId;
-use sqlx::{AssertSqlSafe, PgConnection, raw_sql};
+use sqlx::{AssertSqlSafe, Connection, PgConnection, raw_sql};
+use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::connection::Database;
@@ -40,8 +42,23 @@ pub struct Source {
     database: Database,
     deadline: Duration,
     snapshot: String,
-    /// Its transaction keeps the snapshot valid.
-    _exporter: PgConnection,
+    exporter: Arc<Mutex<Exporter>>,
+}
+
+/// The connection whose transaction keeps the snapshot valid, and whose session holds the lock.
+struct Exporter {
+    connection: PgConnection,
+    /// When the last check that it passed began.
+    alive_at: Instant,
+}
+
+/// What the source is opened for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// Nothing is copied or deleted.
+    Inspect,
+    /// Other runs are locked out, because the one with the older snapshot would undo the other.
+    Copy,
 }
 
 impl Source {
@@ -49,7 +66,7 @@ impl Source {
     ///
     /// # Errors
     /// If any of these fails.
-    pub async fn open(database: Database, names: &TableNames, deadline: Duration) -> anyhow::Result<Self> {
+    pub async fn open(database: Database, names: &TableNames, purpose: Purpose, deadline: Duration) -> anyhow::Result<Self> {
         let mut connection = database.connect_first(deadline).await?;
         let identity = "SELECT system_identifier || '/' || current_database(), pg_is_in_recovery() FROM pg_control_system()";
         let (mut identity, is_standby): (String, bool) = sqlx::query_as(identity).fetch_one(&mut connection).await?;
@@ -59,11 +76,35 @@ impl Source {
         let tables = Table::all(&mut connection).await?;
         let schema = Schema::find(&tables, names)?;
         identity.extend(schema.tables.iter().flat_map(|table| ["/", &table.name]));
-        let writer = WriterId::new(format!("{WRITER_PREFIX}{:016x}", xxhash_rust::xxh3::xxh3_64(identity.as_bytes())))?;
+        let hash = xxhash_rust::xxh3::xxh3_64(identity.as_bytes());
+        let writer = WriterId::new(format!("{WRITER_PREFIX}{hash:016x}"))?;
+        if purpose == Purpose::Copy {
+            lock(&mut connection, hash.cast_signed(), deadline).await?;
+        }
         let point = find_point(&mut connection, &schema, deadline).await?;
         raw_sql(AssertSqlSafe(format!("{BEGIN}; {SETTINGS}"))).execute(&mut connection).await?;
         let snapshot = sqlx::query_scalar("SELECT quote_literal(pg_export_snapshot())").fetch_one(&mut connection).await?;
-        Ok(Self { schema, writer, point, database, deadline, snapshot, _exporter: connection })
+        let exporter = Arc::new(Mutex::new(Exporter { connection, alive_at: Instant::now() }));
+        Ok(Self { schema, writer, point, database, deadline, snapshot, exporter })
+    }
+
+    /// Confirms that the lock is still held, so that nothing which was read from the cluster before is the work of a later run.
+    ///
+    /// # Errors
+    /// If the connection that holds it is lost.
+    pub async fn confirm(&self) -> anyhow::Result<()> {
+        let (exporter, deadline, asked_at) = (Arc::clone(&self.exporter), self.deadline, Instant::now());
+        // A task, because a caller in a stream that is not polled would keep the mutex. Concurrent callers share a check.
+        let check = tokio::spawn(async move {
+            let (mut exporter, now) = (exporter.lock().await, Instant::now());
+            if exporter.alive_at <= asked_at {
+                timeout(deadline, exporter.connection.ping()).await.ok()?.ok()?;
+                exporter.alive_at = now;
+            }
+            Some(())
+        });
+        let message = "this run has lost its connection to PostgreSQL, so its view of the source may be outdated; run it again";
+        Ok(check.await?.ok_or_else(|| ExitError::new(Exit::Unavailable, message))?)
     }
 
     /// Opens a connection that sees the same moment as all others. Each can stream one query at a time.
@@ -71,10 +112,31 @@ impl Source {
     /// # Errors
     /// If connecting fails.
     pub async fn reader(&self) -> anyhow::Result<PgConnection> {
+        self.confirm().await?;
         let mut connection = self.database.connect(self.deadline).await?;
         let begin = format!("{BEGIN}; SET TRANSACTION SNAPSHOT {}; {SETTINGS}", self.snapshot);
         raw_sql(AssertSqlSafe(begin)).execute(&mut connection).await?;
         Ok(connection)
+    }
+}
+
+/// Takes the advisory lock `key` for the session. It waits, because the session of a run outlives its process for a moment.
+async fn lock(connection: &mut PgConnection, key: i64, deadline: Duration) -> anyhow::Result<()> {
+    let query = "SELECT pg_try_advisory_lock($1), (SELECT min(pid) FROM pg_locks
+        WHERE locktype = 'advisory' AND objsubid = 1 AND ((classid::int8 << 32) | objid::int8) = $1)";
+    let start = Instant::now();
+    loop {
+        match sqlx::query_as::<_, (bool, Option<i32>)>(query).bind(key).fetch_one(&mut *connection).await? {
+            (true, _) => return Ok(()),
+            (false, Some(pid)) if start.elapsed() >= deadline => {
+                let message = format!(
+                    "another run is copying this source; wait for it or stop it, or, if its machine is gone, end its session with \
+                     `SELECT pg_terminate_backend({pid})`"
+                );
+                return Err(ExitError::new(Exit::Unavailable, message).into());
+            }
+            _ => sleep(POLL_INTERVAL).await,
+        }
     }
 }
 

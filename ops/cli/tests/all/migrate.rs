@@ -4,10 +4,11 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::support::{Cluster, Process, RunResult, run, skip};
+use crate::support::{Cluster, Process, RunResult, read_to_end, run, send, skip, wait_for};
 
 pub const JDBC: &str = include_str!("../data/jdbc.sql");
 pub const R2DBC: &str = include_str!("../data/r2dbc.sql");
@@ -253,6 +254,40 @@ fn open_transaction_holds_a_run_back_so_that_the_order_is_kept() {
         sides.migrate(&[]).ok();
         assert_eq!(sides.query(&[]), "early/1 late/1");
     }
+}
+
+#[test]
+fn stalled_run_locks_others_out_and_changes_nothing_once_its_session_is_ended() {
+    let Some(sides) = Sides::start(JDBC, "1") else { return };
+    sides.insert("a/1 a/2 a/3 a/4");
+    sides.sql(
+        "INSERT INTO snapshot (persistence_id, sequence_number, snapshot_payload) VALUES ('a', 2, 'old');
+         INSERT INTO durable_state (persistence_id, revision, state_payload) VALUES ('acc', 1, 'old');",
+    );
+    sides.migrate(&[]).ok();
+    let mut holder = Process(sides.psql().stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it runs"));
+    writeln!(holder.0.stdin.as_ref().unwrap(), "BEGIN; LOCK snapshot; SELECT 1;").unwrap();
+    BufReader::new(holder.0.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap();
+    let mut command = sides.cluster.command(&["migrate", "postgres", &sides.url]);
+    let mut stalled = Process(command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("it runs"));
+    wait_for("the run has its snapshot", || (sides.sql("SELECT count(*) FROM pg_locks WHERE NOT granted") == "1").then_some(()));
+    send(&stalled.0, Signal::STOP);
+    writeln!(holder.0.stdin.as_ref().unwrap(), "COMMIT;").unwrap();
+    sides.sql(
+        "UPDATE snapshot SET sequence_number = 4, snapshot_payload = 'new';
+         UPDATE durable_state SET revision = 2, state_payload = 'new', global_offset = DEFAULT;",
+    );
+
+    let refused = sides.migrate(&["--deadline", "2s"]);
+    assert_fails(&refused, 5, "another run is copying this source");
+    sides.migrate(&["--dry-run"]).ok();
+    sides.sql(refused.err.split('`').nth(1).expect("a remedy"));
+    sides.migrate(&[]).ok();
+    send(&stalled.0, Signal::CONT);
+    let message = read_to_end(stalled.0.stderr.take().unwrap());
+    assert!(stalled.0.wait().unwrap().code() == Some(5) && message.contains("lost its connection"), "{message}");
+    assert_eq!(sides.query(&["--prefix", "acc"]), "acc/2");
+    assert_eq!(sides.cluster.run(&["snapshot", "load", "a"]).ok(), "new");
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::migrate::offsets::ranges::{Instance, parse_instance};
 use crate::migrate::offsets::{self, Converter, Projection, Selection, Subject};
 use crate::migrate::recorded_sources;
 use crate::migrate::schema::Table;
-use crate::migrate::source::Source;
+use crate::migrate::source::{Purpose, Source};
 use crate::migrate::tables::TableNames;
 use crate::output::eprint_line;
 use crate::text::times;
@@ -107,7 +107,7 @@ pub(super) async fn run(arguments: &OffsetsArguments, options: &GlobalOptions) -
     let has_journal = tables.iter().any(|table| numbers::counts_events(table) || table.has("event_payload"));
     let open_numbers = async || {
         let source = match url.filter(|_| has_journal && (name.is_none() || arguments.record)) {
-            Some(url) => Some(Source::open(url, &arguments.tables, options.deadline).await?),
+            Some(url) => Some(Source::open(url, &arguments.tables, Purpose::Inspect, options.deadline).await?),
             None => None,
         };
         Numbers::open(cairn, source, name.clone(), arguments.of).await
