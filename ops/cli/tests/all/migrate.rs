@@ -314,7 +314,7 @@ fn stored_offsets_continue_in_every_shard_with_no_event_missed_or_repeated() {
     assert_fails(&sides.offsets(&[]), 2, "--of events");
     assert_fails(&sides.offsets(&["--of", "events"]), 4, "after the last run");
     sides.migrate(&[]).ok();
-    sides.sql(&sides.offsets(&["--of", "events"]).ok().repeat(2));
+    sides.sql(&sides.offsets(&["--of", "events", "--projection", "it's"]).ok().repeat(2));
     for (key, number) in [("a", 5), ("b", 450)] {
         let offset = sides.sql(&format!(
             "SELECT current_offset FROM pekko_projection_offset_store WHERE projection_key = '{key}' AND manifest = '77:C'"

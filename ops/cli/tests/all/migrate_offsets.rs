@@ -134,6 +134,7 @@ fn number_is_converted_only_if_it_counts_the_migrated_journal() {
     sides.migrate(&[]).ok();
     assert_fails(&sides.offsets(&["--offset", "400"]), 4, "only up to 3");
     sides.sql(&format!("{NUMBERS} ('own', 'red', '2', 'SEQ'), ('far', 'k', '1', 'SEQ'), ('far', 'l', '400', 'SEQ')"));
+    sides.sql("INSERT INTO event_tag (event_id, tag) VALUES (2, 'red')");
     let converted = sides.offsets(&[]);
     assert!(converted.err.contains("\"far\" is left alone") && !converted.out.contains("far"), "{converted:?}");
     assert_fails(&sides.offsets(&["--projection", "far"]), 4, "only up to 3");
@@ -145,7 +146,7 @@ fn number_is_converted_only_if_it_counts_the_migrated_journal() {
         "pass --projection NAME for each of these that reads the migrated one: \"near\", \"own\"",
     );
     // A key that is a tag of the row at its offset shows the journal, unless there is a second one.
-    sides.sql("INSERT INTO event_tag (event_id, tag) VALUES (1, 'blue'), (2, 'red')");
+    sides.sql("INSERT INTO event_tag (event_id, tag) VALUES (1, 'blue')");
     assert_eq!(sides.offsets(&[]).ok().matches("UPDATE").count(), 2);
     sides.sql("CREATE TABLE journal (ordering bigint, persistence_id text)");
     assert_fails(&sides.offsets(&[]), 2, "pass --projection NAME");
@@ -205,4 +206,19 @@ fn events_without_source_offsets_convert_with_their_database_or_by_a_record() {
     assert_eq!(sides.after(sides.convert(&["--offset", "2"])), "a/2 late/1 c/1 b/2");
     assert_eq!(sides.after(sides.convert(&["--offset", "6"])), "b/2");
     assert_fails(&sides.convert(&["--offset", "1"]), 4, "without their offsets");
+}
+
+#[test]
+fn only_remaining_projection_is_not_taken_for_one_of_the_migrated_journal() {
+    let Some(sides) = Sides::start(JDBC, "1") else { return };
+    sides.insert("a/1 b/1 a/2");
+    sides.sql(&format!(
+        "INSERT INTO event_tag (event_id, tag) SELECT ordering, 'carts' FROM event_journal;
+         {NUMBERS} ('carts', 'carts', '3', 'SEQ'), ('billing', 'invoices', '2', 'SEQ')"
+    ));
+    sides.migrate(&[]).ok();
+    sides.sql(&sides.offsets(&["--projection", "carts"]).ok());
+    assert_fails(&sides.offsets(&[]), 2, "reads the migrated one: \"billing\"");
+    sides.sql("DROP TABLE event_journal, event_tag, snapshot, durable_state");
+    assert_fails(&sides.offsets(&[]), 2, "reads the migrated one: \"billing\"");
 }

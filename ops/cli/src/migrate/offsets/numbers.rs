@@ -1,7 +1,7 @@
 //! Offsets that are values of `ordering` or `global_offset`. The cluster knows their positions.
 //!
-//! A number does not say which journal it counts. So a projection is converted only if it is named, if it is the only one, or if its
-//! keys are tags of the rows that its offsets point to.
+//! A number does not say which journal it counts. So a projection is converted only if it is named, or if its keys are tags of the
+//! rows that its offsets point to.
 
 use std::collections::BTreeMap;
 
@@ -115,15 +115,11 @@ impl<'a> Numbers<'a> {
         }
     }
 
-    /// Whether the row at `number` has `key` as a tag. It is `Some(false)` only if no query by tag can have stopped at that row.
-    async fn is_tagged(&mut self, number: i64, key: &str) -> anyhow::Result<Option<bool>> {
-        let Some(Journal { reader, rows, .. }) = &mut self.journal else { return Ok(None) };
-        let tagged = "coalesce(array_to_string(tags, ''), '') <> ''";
-        let query = format!(
-            "SELECT CASE WHEN $2 = ANY(tags) THEN true WHEN {tagged} OR deleted THEN NULL
-                WHEN EXISTS (SELECT FROM ({rows}) e WHERE {tagged}) THEN false END FROM ({rows}) e WHERE key = $1"
-        );
-        Ok(sqlx::query_scalar(AssertSqlSafe(query)).bind(number).bind(key).fetch_optional(reader).await?.flatten())
+    /// Whether the row at `number` is at hand, and has `key` as a tag.
+    async fn is_tagged(&mut self, number: i64, key: &str) -> anyhow::Result<bool> {
+        let Some(Journal { reader, rows, .. }) = &mut self.journal else { return Ok(false) };
+        let query = format!("SELECT EXISTS (SELECT FROM ({rows}) e WHERE key = $1 AND $2 = ANY(tags))");
+        Ok(sqlx::query_scalar(AssertSqlSafe(query)).bind(number).bind(key).fetch_one(reader).await?)
     }
 
     fn own_tables(&self) -> &[Table] {
@@ -184,7 +180,7 @@ impl<'a> Converter<'a> {
                 leave(format!("{table} is not in the journal's schema; if it reads that journal, pass --offset-table {table}"));
                 continue;
             }
-            let (mut offsets, mut tagged) = (Vec::new(), Vec::new());
+            let (mut offsets, mut is_tagged) = (Vec::new(), true);
             for (key, number) in &each.offsets {
                 let converted = numbers.try_convert(*number).await;
                 match converted.map_err(|error| error.context(format!("convert projection {:?}", each.name)))? {
@@ -195,19 +191,19 @@ impl<'a> Converter<'a> {
                     }
                 }
                 if self.selection.projections.is_empty() {
-                    tagged.push(numbers.is_tagged(*number, key).await?);
+                    is_tagged &= numbers.is_tagged(*number, key).await?;
                 }
             }
-            candidates.push((each, offsets, tagged));
+            candidates.push((each, offsets, is_tagged));
         }
-        let is_doubtful = |table: &Table, tagged: &[Option<bool>]| {
+        let is_doubtful = |table: &Table, is_tagged: bool| {
             let mut others =
                 self.tables.iter().filter(|other| counts_events(other) && own.iter().all(|own| own.oid != other.oid));
-            let is_alone = candidates.len() == 1 && !tagged.contains(&Some(false));
-            others.any(|other| other.is_beside(table) || !is_near(table))
-                || !(is_alone || tagged.iter().all(|is_tagged| *is_tagged == Some(true)))
+            !is_tagged || others.any(|other| other.is_beside(table) || !is_near(table))
         };
-        if self.selection.projections.is_empty() && candidates.iter().any(|(each, _, tagged)| is_doubtful(each.table, tagged)) {
+        if self.selection.projections.is_empty()
+            && candidates.iter().any(|(each, _, is_tagged)| is_doubtful(each.table, *is_tagged))
+        {
             let names = Vec::from_iter(candidates.iter().map(|(each, ..)| format!("{:?}", each.name))).join(", ");
             let message = format!(
                 "an offset does not say which journal it counts; pass --projection NAME for each of these that reads the migrated \

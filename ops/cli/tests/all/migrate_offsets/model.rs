@@ -208,7 +208,8 @@ fn numbers_continue_exactly_across_runs_and_gaps_until_a_late_commit() {
         let select = format!(
             "SELECT projection_key, current_offset FROM pekko_projection_offset_store WHERE projection_name = 'p{limit}'"
         );
-        let (stored, positions) = (sides.sql(&(sides.offsets(&[]).ok() + &select)), Positions::read(&sides));
+        let script = sides.offsets(&["--projection", &format!("p{limit}")]).ok();
+        let (stored, positions) = (sides.sql(&(script + &select)), Positions::read(&sides));
         assert_eq!(stored.lines().count(), rows.len());
         for (number, offset) in stored.lines().filter_map(|line| line.split_once('|')) {
             let rest = BTreeSet::from_iter(events.iter().filter(|event| event.key > number.parse().unwrap()));
