@@ -222,3 +222,16 @@ fn only_remaining_projection_is_not_taken_for_one_of_the_migrated_journal() {
     sides.sql("DROP TABLE event_journal, event_tag, snapshot, durable_state");
     assert_fails(&sides.offsets(&[]), 2, "reads the migrated one: \"billing\"");
 }
+
+#[test]
+fn keys_must_cover_every_slice() {
+    let Some(sides) = Sides::start(RESCALED, "1") else { return };
+    sides.migrate(&[]).ok();
+    let convert = |keys: &[&str]| {
+        sides.offsets(&Vec::from_iter(["--projection", "steady"].into_iter().chain(keys.iter().flat_map(|key| ["--key", *key]))))
+    };
+    assert_fails(&convert(&["k-0-255=0-255"]), 2, "slices 256-1023");
+    assert_fails(&convert(&["k-0-255", "k-512-767", "k-768-1023"]), 2, "slices 256-511");
+    assert_fails(&convert(&["k=0-511", "k=512-1023"]), 2, "several ranges");
+    assert_eq!(convert(&["k-0-255", "k-256-511", "k-512-767", "k-768-1023"]).ok().matches("INSERT").count(), 4);
+}

@@ -26,6 +26,24 @@ pub fn parse_instance(text: &str) -> Result<Instance, String> {
     Ok(Instance { key: key.to_owned(), slices })
 }
 
+/// Checks instances that the user has named. The conversion deletes the offset rows of all slices, and stores one offset per key.
+///
+/// # Errors
+/// If a slice has no key, or a key has several ranges.
+pub(super) fn check_complete(instances: &[Instance]) -> Result<(), String> {
+    if let Some(Instance { key, .. }) =
+        instances.iter().find(|one| instances.iter().any(|other| other.key == one.key && other != *one))
+    {
+        return Err(format!("--key gives {key:?} several ranges; pass each key once"));
+    }
+    let is_covered = |slice: &u16| instances.iter().any(|instance| instance.slices.contains(slice));
+    let Some(first) = (0..SLICES).find(|slice| !is_covered(slice)) else { return Ok(()) };
+    let last = (first..SLICES).find(is_covered).unwrap_or(SLICES) - 1;
+    Err(format!(
+        "no --key has the slices {first}-{last}, whose progress would be lost; pass --key KEY=FIRST-LAST for every range"
+    ))
+}
+
 /// Splits a key such as `carts-0-255` into its start and its slices.
 fn split(key: &str) -> Option<(&str, RangeInclusive<u16>)> {
     let (rest, last) = key.rsplit_once('-')?;

@@ -119,6 +119,7 @@ impl Converter<'_> {
 
     fn instances(&self, progress: &Progress) -> Result<Vec<Instance>, ExitError> {
         if !self.selection.instances.is_empty() {
+            ranges::check_complete(self.selection.instances).map_err(|why| ExitError::new(Exit::Usage, why))?;
             return Ok(self.selection.instances.to_vec());
         }
         let message = "its slice ranges were changed, and its keys do not name them; pass --projection NAME, and \
