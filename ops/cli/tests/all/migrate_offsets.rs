@@ -235,3 +235,15 @@ fn keys_must_cover_every_slice() {
     assert_fails(&convert(&["k=0-511", "k=512-1023"]), 2, "several ranges");
     assert_eq!(convert(&["k-0-255", "k-256-511", "k-512-767", "k-768-1023"]).ok().matches("INSERT").count(), 4);
 }
+
+#[test]
+fn number_between_swapped_events_of_a_journal_is_refused() {
+    let Some(sides) = Sides::start(JDBC, "1") else { return };
+    sides.insert("a/1 b/2 a/2 b/1 c/1");
+    sides.migrate(&[]).ok();
+    for number in ["2", "3"] {
+        assert_fails(&sides.offsets(&["--offset", number]), 4, "event 2 would come again; let the projection catch up to 4");
+    }
+    assert_eq!(sides.after(sides.offsets(&["-o", "json", "--offset", "1"])), "a/2 b/1 b/2 c/1");
+    assert_eq!(sides.after(sides.offsets(&["-o", "json", "--offset", "4"])), "c/1");
+}

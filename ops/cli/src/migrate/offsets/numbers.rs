@@ -90,6 +90,9 @@ impl<'a> Numbers<'a> {
         if let Some(Journal { source, reader, rows }) = &mut self.journal {
             let point = if self.subject == Subject::Events { source.point.events } else { source.point.states };
             last = Some(point);
+            if self.subject == Subject::Events {
+                check_divides_journals(reader, rows, number).await?;
+            }
             if !self.is_recorded && number > point {
                 return Ok(Err(format!(
                     "offset {number} is past the source's last row, {point}, so it counts another journal; if the later rows were \
@@ -125,6 +128,21 @@ impl<'a> Numbers<'a> {
     fn own_tables(&self) -> &[Table] {
         self.journal.as_ref().map_or(&[], |journal| &journal.source.schema.tables)
     }
+}
+
+/// Refuses a number that is after an event and before an earlier one of its journal. Cairn stores a journal in its own order.
+async fn check_divides_journals(reader: &mut PgConnection, rows: &str, key: i64) -> anyhow::Result<()> {
+    let query = format!(
+        "SELECT id, number::int8, next::int8, last FROM ({rows}) e
+         JOIN (SELECT id, min(number) AS next, max(key) AS last FROM ({rows}) e WHERE key > {key} GROUP BY 1) later USING (id)
+         WHERE key <= {key} AND number > next AND deleted IS NOT TRUE ORDER BY last DESC LIMIT 1"
+    );
+    let found = sqlx::query_as::<_, (String, i64, i64, i64)>(AssertSqlSafe(query)).fetch_optional(reader).await?;
+    let Some((id, number, next, last)) = found else { return Ok(()) };
+    Err(refused(format!(
+        "offset {key} is after event {number} of {id:?} but before its event {next}, so event {number} would come again; let the \
+         projection catch up to {last} with the old plugin, or rebuild it"
+    )))
 }
 
 /// Whether a migration stored the source's offsets, as opposed to single ones that an operator recorded.
