@@ -247,3 +247,17 @@ fn number_between_swapped_events_of_a_journal_is_refused() {
     assert_eq!(sides.after(sides.offsets(&["-o", "json", "--offset", "1"])), "a/2 b/1 b/2 c/1");
     assert_eq!(sides.after(sides.offsets(&["-o", "json", "--offset", "4"])), "c/1");
 }
+
+#[test]
+fn number_of_a_deleted_last_row_is_converted() {
+    let Some(sides) = Sides::start(JDBC, "1") else { return };
+    sides.sql(&format!(
+        "INSERT INTO durable_state (persistence_id, revision, state_payload) SELECT 's' || n, 1, 'x' FROM generate_series(1, 5) n;
+         DELETE FROM durable_state WHERE global_offset = 5; {NUMBERS} ('accs', 'k', '5', 'SEQ')"
+    ));
+    sides.migrate(&[]).ok();
+    assert_fails(&sides.offsets(&["--of", "states", "--offset", "6"]), 4, "use 4 instead");
+    sides.sql(&sides.offsets(&["--of", "states", "--projection", "accs"]).ok());
+    sides.next_number("new");
+    assert_eq!(sides.rest("pekko_projection_offset_store", "accs", "k", "", 0..=1023), "new/1");
+}

@@ -107,7 +107,19 @@ impl<'a> Numbers<'a> {
                  database: `cairn migrate offsets DATABASE_URL --offset {number}`, with --record to let the cluster keep it"
             )));
         }
-        match self.cairn.convert_offset(self.name.as_ref(), self.subject.numbers(), number).await? {
+        let mut conversion = self.cairn.convert_offset(self.name.as_ref(), self.subject.numbers(), number).await?;
+        if matches!(conversion, Conversion::Refused { reason: Unconvertible::BeyondLast, .. })
+            && let Some(end) = self.copied_end(last).await?
+        {
+            if !self.was_issued(number).await? {
+                return Ok(Err(format!(
+                    "the source has rows only up to {end}, so offset {number} counts another journal; if the later rows were \
+                     deleted, use {end} instead"
+                )));
+            }
+            conversion = self.cairn.convert_offset(self.name.as_ref(), self.subject.numbers(), end).await?;
+        }
+        match conversion {
             Conversion::Exact { offset, .. } => Ok(Ok(Offset::from_bytes(offset.as_bytes())?)),
             Conversion::Refused { reason: Unconvertible::BeyondLast, .. } if last >= Some(number) => Err(refused(format!(
                 "the cluster does not have the rows up to {number} yet; convert offsets after the last run of `cairn migrate postgres`"
@@ -116,6 +128,24 @@ impl<'a> Numbers<'a> {
             Conversion::Refused { reason: Unconvertible::Ambiguous, message } => Err(refused(message + " (--source NAME)")),
             Conversion::Refused { message, .. } => Err(refused(message)),
         }
+    }
+
+    /// Up to where the source is copied, if that includes its `last` row.
+    async fn copied_end(&self, last: Option<i64>) -> anyhow::Result<Option<i64>> {
+        let is_own =
+            |info: &SourceInfo| Some(&info.source.name) == self.name.as_ref() && info.source.kind == self.subject.numbers();
+        let copied_to = recorded_sources(self.cairn).await?.into_iter().find(is_own).and_then(|info| info.copied_to);
+        Ok(copied_to.filter(|end| last.is_some_and(|last| last <= *end)))
+    }
+
+    /// Whether the source's sequence has come as far as `number`, which it remembers when the last rows are deleted.
+    async fn was_issued(&mut self, number: i64) -> anyhow::Result<bool> {
+        let Some(Journal { source, reader, .. }) = &mut self.journal else { return Ok(false) };
+        let column = if self.subject == Subject::Events { "ordering" } else { "global_offset" };
+        let Some(table) = source.schema.tables.iter().find(|table| table.has(column)) else { return Ok(false) };
+        let query = "SELECT EXISTS (SELECT FROM pg_sequences
+            WHERE format('%I.%I', schemaname, sequencename) = pg_get_serial_sequence($1, $2) AND last_value >= $3)";
+        Ok(sqlx::query_scalar(query).bind(&table.name).bind(column).bind(number).fetch_one(reader).await?)
     }
 
     /// Whether the row at `number` is at hand, and has `key` as a tag.
