@@ -261,3 +261,15 @@ fn number_of_a_deleted_last_row_is_converted() {
     sides.next_number("new");
     assert_eq!(sides.rest("pekko_projection_offset_store", "accs", "k", "", 0..=1023), "new/1");
 }
+
+#[test]
+fn database_that_has_lost_a_table_is_told_its_source() {
+    let Some(sides) = Sides::start(JDBC, "1") else { return };
+    sides.insert("a/1 b/1 a/2");
+    let migrated = sides.migrate(&[]).json();
+    let source = migrated["source"].as_str().expect("a name");
+    sides.sql(&format!("DROP TABLE durable_state; {NUMBERS} ('p', 'k', '2', 'SEQ')"));
+    assert_fails(&sides.offsets(&["--projection", "p"]), 4, &format!("pass --source {source}"));
+    sides.sql(&sides.offsets(&["--projection", "p", "--source", source]).ok());
+    assert_eq!(sides.rest("pekko_projection_offset_store", "p", "k", "", 0..=1023), "a/2");
+}

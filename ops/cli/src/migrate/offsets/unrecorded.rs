@@ -8,9 +8,10 @@ use cairn_machine::{PersistenceId, Position, Slice};
 use futures::TryStreamExt;
 use sqlx::{AssertSqlSafe, PgConnection, raw_sql};
 
+use super::numbers::is_recorded;
 use super::{Subject, refused};
 use crate::migrate::source::{Source, WRITER_PREFIX};
-use crate::migrate::{READS_MAX, last_event, rows};
+use crate::migrate::{READS_MAX, last_event, recorded_sources, rows};
 
 /// The offset after those of `rows` that have a key up to `key`.
 pub(super) async fn convert(
@@ -87,6 +88,14 @@ async fn position_of(
             None if is_taken_over => return Ok(None),
             _ => {}
         }
+    }
+    let is_of_other = head.writer != source.writer;
+    if is_of_other && recorded_sources(cairn).await?.iter().any(|info| info.source.name == head.writer && is_recorded(info)) {
+        return Err(refused(format!(
+            "{id:?} was migrated from another database or other tables; if this is the same journal, as after a copy of the \
+             database or a dropped table, pass --source {}",
+            head.writer.as_str()
+        )));
     }
     Err(refused(format!(
         "the cluster does not have event {number} of {id:?} from this database; convert offsets after the last run of `cairn migrate \
