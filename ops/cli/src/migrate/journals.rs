@@ -149,7 +149,7 @@ fn pair(source: Option<(PersistenceId, Summary)>, target: Option<Listing>, write
             (true, Some(_)) => {
                 "was migrated from another database or other tables; use those of the first run, or an empty cluster"
             }
-            (false, _) => "was used by an application or an import; migrate into an empty cluster",
+            (false, _) => "was used by an application or an import, or restored from a backup; migrate into an empty cluster",
         };
         return Err(ExitError::new(Exit::Rejected, format!("the cluster's journal {id:?} {why}")));
     }

@@ -400,7 +400,11 @@ fn changed_rows_other_sources_and_used_clusters_are_refused() {
     assert_eq!(sides.cluster.run(&["journal", "export"]).ok(), before);
     sides.insert("a/2");
     sides.next_number("z");
-    assert_fails(&sides.migrate(&["--leave-out", "other.*"]), 4, "\"z\" was used by an application");
+    assert_fails(
+        &sides.migrate(&["--leave-out", "other.*"]),
+        4,
+        "\"z\" was used by an application or an import, or restored from a backup",
+    );
     assert_eq!(sides.query(&["--prefix", "a"]), "a/1");
 }
 
