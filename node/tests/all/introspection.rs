@@ -80,7 +80,7 @@ async fn node_uses_the_injected_state_machine_and_observer() {
     node.ready().await;
     let mut journal = JournalClient::new(channel(&network, &node.addresses().client));
     journal.write(timed(write_request("a", 1, b"data"))).await.expect("is stored");
-    assert_eq!(counting.decided.load(Ordering::Relaxed), 1);
+    assert_eq!(counting.decided.load(Ordering::Relaxed), 2, "the bootstrap's command and the write");
     let applied = counting.applied.lock().unwrap().clone();
     assert_eq!(Some(applied.len() as u64), node.status()[0].applied.map(|index| index + 1), "{applied:?}");
     assert!(applied.is_sorted());

@@ -16,7 +16,9 @@ const ERROR_MAX: Duration = Duration::from_secs(5);
 
 /// T1: the time of an entry, from which every stored time derives, is between the start of the run and now.
 pub(crate) fn stored(entry: &AppliedEntry<'_>) -> Result<(), Finding> {
-    let Some(error) = entry.batch.and_then(|batch| error_seconds(batch.moment, Duration::ZERO)) else { return Ok(()) };
+    // The entries of the bootstrap are the same on every node, so they have no time. They store nothing that has one.
+    let batch = entry.batch.filter(|_| entry.entry.term > 0);
+    let Some(error) = batch.and_then(|batch| error_seconds(batch.moment, Duration::ZERO)) else { return Ok(()) };
     Err(("T1", format!("{}: node {} dated entry {} wrong by {error} s", entry.shard, entry.entry.leader, entry.entry.index)))
 }
 
