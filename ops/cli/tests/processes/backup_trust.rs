@@ -257,9 +257,10 @@ fn restore_warns_of_read_models_and_its_command_lists_the_journals_that_went_bac
     let mut cluster = single_node(&root.cluster());
     let archive = Archive::in_directory(&cluster.dir.join("archive"));
     let append = |id: &str| drop(cluster.run(&["journal", "append", id, "event"]).ok());
-    ["kept", "sales"].into_iter().for_each(append);
+    ["erased", "kept", "sales"].into_iter().for_each(append);
     let point = archive.create(&cluster).json();
     ["sales", "sales", "new"].into_iter().for_each(append);
+    cluster.run(&["journal", "delete-to", "erased", "all", "--permanent"]).ok();
     archive.create(&cluster).ok();
     append("never archived");
     cluster.kill_all();
@@ -274,10 +275,11 @@ fn restore_warns_of_read_models_and_its_command_lists_the_journals_that_went_bac
         RunResult::from(shell.output().expect("sh runs"))
     };
     let sorted = |ended: RunResult| Vec::from_iter(BTreeSet::from_iter(ended.ok().lines().map(str::to_owned)));
-    let archived = ["new went back from 1 to 0", "sales went back from 3 to 1"];
+    let archived =
+        ["erased has lost a later deletion, repair or undelete", "new went back from 1 to 0", "sales went back from 3 to 1"];
     assert_eq!(sorted(diff(&[])), archived);
     let with_old_node = sorted(diff(&["--old-data-dir", text(&cluster.data_dir(1))]));
-    assert_eq!(with_old_node, [&["never archived went back from 1 to 0"], &archived[..]].concat());
+    assert_eq!(with_old_node, [&archived[..1], &["never archived went back from 1 to 0"], &archived[1..]].concat());
     refused(diff(&["--old-data-dir", text(&dir)]), 3, "belongs to cluster");
 }
 

@@ -1,13 +1,14 @@
-//! `cairn backup diff`: the journals that have lost events in a restore, and so may be ahead in a read model.
+//! `cairn backup diff`: the journals that have lost events, deletions or repairs in a restore, and so may differ from a read model.
 //!
-//! It restores both states and compares the journals' highest numbers. The later log entries alone would also name journals whose
+//! It restores both states and compares the journals' heads. The later log entries alone would also name journals whose
 //! writes were rejected, and would miss those in a gap.
 
+use std::collections::VecDeque;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use cairn_backup::{Archive, RestorePoint};
-use cairn_machine::ShardId;
+use cairn_machine::{Head, JournalSummary, ShardId};
 use cairn_node::internals::restore::{Restore, Salvage, Source};
 use clap::Args;
 use serde::Serialize;
@@ -41,11 +42,31 @@ struct SetBack<'a> {
     /// 0 if the restore point does not have the journal.
     restored_highest: u64,
     old_highest: u64,
+    /// Whether events that the restore point has were deleted, repaired or undeleted since.
+    changes_undone: bool,
+}
+
+impl<'a> SetBack<'a> {
+    fn of(old: &'a JournalSummary, restored: &Head) -> Option<Self> {
+        let marks = |head: &Head| (head.deleted_to.min(restored.highest), head.removed_to.min(restored.highest), head.revisions);
+        let changes_undone = restored.highest.0 > 0 && marks(restored) != marks(&old.head);
+        let (restored_highest, old_highest) = (restored.highest.0, old.head.highest.0);
+        let persistence_id = old.persistence_id.as_str();
+        (changes_undone || restored_highest < old_highest).then_some(Self {
+            persistence_id,
+            restored_highest,
+            old_highest,
+            changes_undone,
+        })
+    }
 }
 
 impl Item for SetBack<'_> {
     fn text(&self) -> String {
-        format!("{} went back from {} to {}", self.persistence_id, self.old_highest, self.restored_highest)
+        let Self { persistence_id, restored_highest, old_highest, changes_undone } = self;
+        let lost = (restored_highest < old_highest).then(|| format!("went back from {old_highest} to {restored_highest}"));
+        let undone = changes_undone.then(|| "has lost a later deletion, repair or undelete".to_owned());
+        format!("{persistence_id} {}", Vec::from_iter(lost.into_iter().chain(undone)).join(", and "))
     }
 }
 
@@ -108,16 +129,23 @@ async fn feed_old(archive: &Archive, survivors: Option<&Salvage>, old: &mut Rest
 async fn print(restored: &Restore, old: &Restore, shards: u16, output: Format) -> anyhow::Result<u64> {
     let mut journals = 0;
     for shard in (0..shards).map(ShardId) {
-        let mut after = None;
+        // Both are listed in the order of the ids.
+        let (mut after, mut restored_after, mut restored_page) = (None, None, VecDeque::new());
         loop {
             let page = old.journals(shard, after.as_ref()).await?;
             let Some(last) = page.last() else { break };
             after = Some(last.persistence_id.clone());
+            while restored_after < after {
+                let more = restored.journals(shard, restored_after.as_ref()).await?;
+                let Some(last) = more.last() else { break };
+                restored_after = Some(last.persistence_id.clone());
+                restored_page.extend(more);
+            }
             for journal in &page {
-                let (restored_highest, old_highest) =
-                    (restored.highest(shard, &journal.persistence_id).await?, journal.head.highest.0);
-                if restored_highest < old_highest {
-                    output.item(&SetBack { persistence_id: journal.persistence_id.as_str(), restored_highest, old_highest })?;
+                while restored_page.pop_front_if(|next| next.persistence_id < journal.persistence_id).is_some() {}
+                let same = restored_page.pop_front_if(|next| next.persistence_id == journal.persistence_id);
+                if let Some(set_back) = SetBack::of(journal, &same.map(|same| same.head).unwrap_or_default()) {
+                    output.item(&set_back)?;
                     journals += 1;
                 }
             }

@@ -111,7 +111,8 @@ The new cluster id is {cluster_id}. Writers of the old cluster are fenced.{secre
 {steps}
 {READ_MODELS}
    {diff}
-5. Restart the applications, and back up the new cluster to a new location.",
+5. Repeat the erasures and repairs that were made after the restore point, because their data is back.
+6. Restart the applications, and back up the new cluster to a new location.",
         dir = dir.display(),
     );
     output.record_or_lines(&report, &text.lines().map(str::to_owned).collect::<Vec<_>>())
