@@ -143,6 +143,8 @@ pub struct Contents {
     pub journals_with_gaps: u64,
     /// Whether any event has an original time or writer.
     pub has_origins: bool,
+    /// Whether a skipped event is not the last of its atomic write, which only a finished upgrade can store.
+    pub skips_inside_writes: bool,
     /// By key, the journals in which a line with marks deletes events that do not have `deleted`, and up to where.
     pub deleted_later: BTreeMap<u128, SequenceNumber>,
 }
@@ -283,6 +285,7 @@ impl<R: AsyncBufRead + Unpin> Inputs<R> {
             contents.journals_with_gaps += u64::from(has_gap && !seen.has_gap);
             contents.events += input.events.len() as u64;
             contents.atomic_writes += 1;
+            contents.skips_inside_writes |= input.skipped.iter().any(|number| *number < last);
             contents.has_origins |= input.origins.iter().any(|origin| *origin != Origin::default());
             let mut numbers = input.events.iter().map(|event| event.sequence_number);
             let first_live = match seen.first_live {

@@ -305,6 +305,11 @@ fn nodes_roll_back_in_place_and_by_replacement_until_the_upgrade_is_finished() {
         run(&cluster, line).ok();
     }
     assert!(run(&cluster, "cluster status").ok().contains("cluster finish-upgrade"));
+    for line in ["journal append b one two --atomic", "journal skip b 1"] {
+        run(&cluster, line).ok();
+    }
+    let renamed = run(&cluster, "journal export --prefix b").ok().replace(r#""b""#, r#""c""#);
+    assert_refused(cluster.run_with_input(&["journal", "import", "-", "--dry-run"], renamed.as_bytes()));
     let views = |cluster: &Cluster, build: Build| {
         [&["journal", "read", "a"][..], &["journal", "ls"], &["audit", "ls"]].map(|view| build.run(&cluster.endpoints, view).ok())
     };

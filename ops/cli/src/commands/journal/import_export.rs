@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use anyhow::anyhow;
-use cairn_client::Deletion;
-use cairn_machine::{PersistenceId, SequenceNumber};
+use cairn_client::{Cairn, Deletion};
+use cairn_machine::{FIRST_FINISHED_VERSION, PersistenceId, SequenceNumber};
 use cairn_node::internals::{Clock, SystemClock};
 use clap::Args;
 use indicatif::ProgressBar;
@@ -99,6 +99,11 @@ impl Observer for ProgressBar {
     }
 }
 
+async fn is_upgrade_finished(cairn: &Cairn) -> anyhow::Result<bool> {
+    let shards = cairn.cluster().status().await?.shard_states;
+    Ok(shards.iter().all(|shard| shard.state_machine_version >= FIRST_FINISHED_VERSION.into()))
+}
+
 /// Runs `cairn journal import`.
 ///
 /// # Errors
@@ -111,6 +116,11 @@ pub async fn import_file(arguments: &ImportArguments, options: &GlobalOptions) -
     let checked = file.read("check", async |text, _| Ok(Inputs::new(text).check(now).await?)).await;
     let contents = checked.map_err(|error| error.context(format!("import {}: nothing was stored", arguments.file.display())))?;
     let cairn = connect_for_upload(options).await?;
+    if contents.skips_inside_writes && !is_upgrade_finished(&cairn).await? {
+        let finish = options.suggest("cluster finish-upgrade", &[]);
+        let message = format!("nothing was stored: the input has skipped events, which need a finished upgrade; run `{finish}`");
+        return Err(ExitError::new(Exit::Rejected, message).into());
+    }
     let settings = ImportSettings {
         appends: arguments.append,
         audits_deletions: true,

@@ -86,7 +86,8 @@ impl Remains {
             ),
             section(
                 format!(
-                    "{skipped} skipped event(s) remain. To erase one, replace it or delete it with --permanent, and purge again:"
+                    "{skipped} skipped event(s) remain. Unless you have replaced one, it holds its original data. To erase that, \
+                     replace the event or delete it with --permanent, and purge again:"
                 ),
                 skipped,
                 self.first_skipped_events.iter().map(event).collect(),
@@ -94,8 +95,8 @@ impl Remains {
             ),
             section(
                 format!(
-                    "{texts} error text(s) of parked ids remain, which may quote their events. A purge erases each together with \
-                     its event:"
+                    "{texts} error text(s) of parked ids are stored, which may quote their events. A purge erases one only if \
+                     its event is permanently deleted or replaced:"
                 ),
                 texts,
                 self.first_error_texts.iter().map(parked).collect(),
