@@ -315,6 +315,7 @@ fn error_text_goes_with_its_event_and_a_purge_names_what_remains() {
     }
     let quoted = |text: String| ids.map(|id| text.contains(&format!("secret-{id}")));
     assert_eq!(quoted(setup.show().to_string()), [true; 3]);
+    wait_for("the texts are stored", || (run("cluster purge --dry-run -o json").json()["error_texts"] == 3).then_some(()));
 
     for line in ["journal delete-to erased all --permanent", "journal replace redacted 1 --text x", "journal skip good 1"] {
         run(line).ok();

@@ -129,7 +129,10 @@ class MigrationTest {
       }
 
       fixture.cluster().run("migrate", "postgres", postgres.url());
-      postgres.query(fixture.cluster().run("migrate", "offsets", postgres.url(), "--of", "events"));
+      String[] convert = {
+        "migrate", "offsets", postgres.url(), "--of", "events", "--projection", "it's-carts"
+      };
+      postgres.query(fixture.cluster().run(convert));
       project(fixture.kit(), postgres, CairnReadJournal.IDENTIFIER, 45);
       assertEquals(
           "1800|1800", postgres.query("SELECT count(*), count(DISTINCT seen.*) FROM seen"));
