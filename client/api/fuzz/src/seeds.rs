@@ -19,7 +19,17 @@ fn two_events() -> AtomicWrite {
 
 fn stored() -> StoredEvent {
     let (event, writer_id) = (Some(event(1)), "w".into());
-    StoredEvent { event, position: 300, timestamp_micros: 1 << 50, writer_id, write_first: 1, deleted: true, skipped: true, replaced: true, withheld: true }
+    StoredEvent {
+        event,
+        position: 300,
+        timestamp_micros: 1 << 50,
+        writer_id,
+        write_first: 1,
+        deleted: true,
+        skipped: true,
+        replaced: true,
+        withheld: true,
+    }
 }
 
 fn write() -> WriteRequest {
