@@ -171,7 +171,7 @@ fn repair_survives_a_failover_and_a_restore_and_a_purge_erases_the_original() {
     let state =
         |cluster: &Cluster| [&["journal", "export"][..], &["audit", "ls", "repaired-40"]].map(|line| cluster.run(line).ok());
     let expected = state(&cluster);
-    assert_eq!(expected[0].lines().count(), 4, "{expected:?}");
+    assert_eq!(expected[0].lines().count(), 6, "{expected:?}");
     for node in 1..=3 {
         assert!(!files_with(&cluster.data_dir(node), MARKER).is_empty());
         cluster.kill_node(node);
