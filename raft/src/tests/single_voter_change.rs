@@ -17,8 +17,9 @@ async fn voter_whose_removal_is_truncated_is_never_reported_as_removed() {
     let before = group.status();
     cluster.network.isolate(&cluster.nodes[leader].info.peer_address);
     assert!(group.remove(leaving).now_or_never().is_none());
-    let reported = until("it is in the log", || Some(group.status()).filter(|now| now.last > before.last)).await.members;
-    assert!(reported.changing && reported.voters == before.members.voters, "{reported:?}");
+    // `before` may lack the write, so a longer log does not show that the change is in it.
+    let reported = until("it is in the log", || Some(group.status().members).filter(|now| now.changing)).await;
+    assert_eq!(reported.voters, before.members.voters);
     let again = group.remove(leaving).await;
     assert!(matches!(again, Err(MembersError::Busy { .. })), "{again:?}");
     cluster.write_among(&[(leader + 1) % 3, (leader + 2) % 3], "a", 2, "2".into()).await;
