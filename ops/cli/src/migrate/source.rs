@@ -1,13 +1,13 @@
 //! The source database, as of one moment, with a point in its order below which no transaction can still commit.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context;
 use cairn_machine::WriterId;
 use sqlx::{AssertSqlSafe, Connection, PgConnection, raw_sql};
 use tokio::sync::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::Database;
 use super::schema::{Layout, Schema, Table};
