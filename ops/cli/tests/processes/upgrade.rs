@@ -353,7 +353,7 @@ fn node_that_replaces_itself_does_not_end_the_rollback() {
     std::fs::write(cluster.settings_file(3), listen.to_string()).expect("the file is writable");
     let start = |cluster: &mut Cluster, build: Build| {
         let mut node = build.command();
-        node.args(["node", "--peers", &peers, "--config"])
+        node.args(["node", "--cluster-name", "upgraded", "--peers", &peers, "--config"])
             .arg(cluster.settings_file(3))
             .arg("--data-dir")
             .arg(cluster.data_dir(3));
