@@ -61,7 +61,7 @@ pub(crate) struct Acceptor {
     /// Connections in their handshake, oldest first. Entries of established or closed connections are pruned lazily.
     pending: VecDeque<Weak<PendingConnection>>,
     awaits_authentication: bool,
-    /// What a connection over the limit is told. Without it, the connection is closed.
+    /// The response to a connection over the limit. Without it, the connection is closed.
     refusal: Option<Failure>,
     /// Dropping one closes its connection.
     refused: VecDeque<DropGuard>,

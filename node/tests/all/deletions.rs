@@ -49,7 +49,7 @@ async fn no_deletion_from_before_an_undelete_undoes_it() {
     assert!(matches!(imported.outcomes[0].kind, Some(v1::write_outcome::Kind::Refused(_))), "{imported:?}");
     assert_eq!(replay(&cairn).await.len(), 5);
 
-    // The retention of an actor whose client sends no count goes on with its next event.
+    // The retention of an actor whose client sends no count resumes with its next event.
     write(&cluster, "a", [event(6, b"x")]).await;
     assert_eq!(cluster.journal(1).delete_to(deletion(6, false, None)).await.unwrap().into_inner().deleted_to, 6);
 }

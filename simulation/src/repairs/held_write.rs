@@ -28,7 +28,7 @@ const PIECE_BYTES_MAX: usize = 64 * 1024;
 enum Link {
     Working,
     Broken,
-    Mended,
+    Restored,
 }
 
 /// Odd rounds follow the journal, and even ones subscribe to all events.
@@ -57,7 +57,7 @@ pub(super) async fn run(cluster: &Cluster, cairn: &Cairn, round: u32, bug: Optio
         let (persistence_id, change) = (id.to_string(), Some(Change::Skip(true)));
         let request = v1::RepairRequest { persistence_id, sequence_number: 2, change, ..v1::RepairRequest::default() };
         let skipped = settled(async || cairn.maintenance().repair(request.clone()).await).await;
-        link.send_replace(Link::Mended);
+        link.send_replace(Link::Restored);
         skipped
     };
     let (read, skipped) = futures::join!(timeout(2 * WAIT_MAX, read), skip);
@@ -99,7 +99,7 @@ async fn proxy(client: DuplexStream, node: impl Io, link: watch::Sender<Link>, e
         let has_broken = tokio::io::copy(&mut from_node.take(bytes_max), &mut to_client).await? == bytes_max;
         if has_broken && *link.borrow() == Link::Working {
             link.send_replace(Link::Broken);
-            drop(link.subscribe().wait_for(|link| *link == Link::Mended).await);
+            drop(link.subscribe().wait_for(|link| *link == Link::Restored).await);
         }
         Ok(())
     };

@@ -36,7 +36,7 @@ fn events(random: &mut StdRng, entity_type: &str, steps: RangeInclusive<i64>) ->
     let mut journals = Vec::from_iter((0..10).map(|_| (format!("{entity_type}|{:x}", random.random::<u32>()), 0)));
     let mut key = 0;
     let mut next = |index: usize| {
-        // Journals begin at all times, and the older ones fall silent.
+        // Journals begin at all times, and the older ones stop getting events.
         let (id, number) = &mut journals[(index / 5 + random.random_range(0..3)).min(9)];
         (key, *number) = (key + random.random_range(steps.clone()), *number + 1);
         Event { key, id: id.clone(), number: *number }
