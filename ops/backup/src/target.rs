@@ -94,20 +94,21 @@ impl Target {
         }
     }
 
-    /// A hash by which the cluster remembers this location. It is the same for a path and its `file://` URL, and does not depend on
-    /// what is mounted there, on credentials or on the server's address. Persisted.
+    /// The hashes by which the cluster remembers this location: one of its name, and one of its real path if that differs. They are
+    /// the same for a path and its `file://` URL, and do not depend on credentials or on the server's address. Persisted.
     ///
     /// # Errors
     /// [`Error::InvalidTarget`] if the path is relative and the working directory is unknown.
-    pub fn digest(&self) -> Result<u128, Error> {
-        let name = match self {
+    pub fn digests(&self) -> Result<Vec<u128>, Error> {
+        let mut names = match self {
             Self::Directory(path) => {
                 let path = std::path::absolute(path).map_err(|error| Error::InvalidTarget(error.to_string()))?;
-                path.components().collect::<PathBuf>().into_os_string()
+                vec![path.components().collect::<PathBuf>().into_os_string(), real_path(&path).into_os_string()]
             }
-            Self::S3 { .. } => self.to_string().into(),
+            Self::S3 { .. } => vec![self.to_string().into()],
         };
-        Ok(xxhash_rust::xxh3::xxh3_128(name.as_encoded_bytes()))
+        names.dedup();
+        Ok(names.iter().map(|name| xxhash_rust::xxh3::xxh3_128(name.as_encoded_bytes())).collect())
     }
 
     /// Returns the store. This sends no request.
@@ -129,6 +130,25 @@ impl Target {
             }
         }
     }
+}
+
+/// Resolves `..` and symbolic links in an absolute path, also if the directory is missing because its volume is not mounted.
+fn real_path(path: &std::path::Path) -> PathBuf {
+    /// Linux follows as many.
+    const LINKS_MAX: usize = 40;
+    let (mut real, mut rest, mut links) = (PathBuf::new(), path.to_owned(), 0);
+    while let Some(next) = rest.components().next() {
+        let mut after = PathBuf::from_iter(rest.components().skip(1));
+        if next == std::path::Component::ParentDir {
+            real.pop();
+        } else if let Some(target) = real.join(next).read_link().ok().filter(|_| links < LINKS_MAX) {
+            (after, links) = (target.join(after), links + 1);
+        } else if next != std::path::Component::CurDir {
+            real.push(next);
+        }
+        rest = after;
+    }
+    real
 }
 
 impl fmt::Display for Target {

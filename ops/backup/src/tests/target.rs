@@ -48,11 +48,25 @@ fn s3_needs_credentials_and_valid_variables() {
 
 #[test]
 fn digest_of_a_location_is_stable_and_ignores_its_spelling() {
-    let digest = |url| Target::parse(url).unwrap().digest().unwrap();
+    let digest = |url| Target::parse(url).unwrap().digests().unwrap()[0];
     for (urls, hashed) in [(["/mnt/prod", "file:///mnt//./prod/"], "/mnt/prod"), (["s3://b/prod", "S3://b/prod/"], "s3://b/prod")]
     {
         assert_eq!(urls.map(digest), [xxhash_rust::xxh3::xxh3_128(hashed.as_bytes()); 2]);
     }
+}
+
+#[test]
+fn paths_to_one_directory_share_a_digest_even_if_it_is_missing() {
+    let root = tempfile::tempdir().unwrap();
+    let root = root.path().canonicalize().unwrap();
+    std::os::unix::fs::symlink("volume/backups", root.join("link")).unwrap();
+    std::os::unix::fs::symlink("loop", root.join("loop")).unwrap();
+    let digests = |path| Target::Directory(root.join(path)).digests().unwrap();
+    let [real] = digests("volume/backups/prod")[..] else { panic!("a real path has one digest") };
+    for path in ["link/prod", "other/../volume/backups/prod", "link/../backups/./prod"] {
+        assert!(digests(path).contains(&real), "{path}");
+    }
+    assert!(!digests("loop/prod").contains(&real));
 }
 
 #[test]

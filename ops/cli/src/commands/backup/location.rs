@@ -28,8 +28,8 @@ good, begin it again with `cairn backup create --new-archive`";
 /// The cluster's record of a location.
 pub(super) struct Location {
     cairn: Cairn,
-    digest: u128,
-    is_recorded: bool,
+    /// The digests that the cluster has yet to record.
+    unrecorded: Vec<u128>,
 }
 
 /// Returns an agent whose archive exists and is checked. `is_new` allows an archive to begin where the cluster has had one.
@@ -57,18 +57,19 @@ pub(super) async fn open(
         let agent = Agent::new(target.open(&target_options)?, cairn.clone(), Arc::new(|| SystemClock.now()), id, settings);
         agent.check().await.map(|()| agent)
     };
-    let digest = target.digest()?;
+    let digests = target.digests()?;
     let agent = match if may_exist { checked_agent(false).await } else { Err(Error::NoArchive) } {
         Err(Error::NoArchive) => {
-            if !is_new && was_used(&cairn, digest).await? {
+            if !is_new && was_used(&cairn, &digests).await? {
                 bail!(ExitError::new(Exit::Rejected, VANISHED));
             }
             checked_agent(true).await?;
+            eprint_line(format_args!("cairn: began a new archive at {target}"));
             checked_agent(false).await?
         }
         checked => checked?,
     };
-    let mut location = Location { cairn, digest, is_recorded: false };
+    let mut location = Location { cairn, unrecorded: digests };
     if !location.record().await {
         eprint_line(format_args!(
             "cairn: warning: the cluster has not recorded this URL yet; until it has, an unmounted volume would get a new archive"
@@ -77,24 +78,31 @@ pub(super) async fn open(
     Ok((agent, location))
 }
 
-async fn was_used(cairn: &Cairn, digest: u128) -> Result<bool, cairn_client::Error> {
-    match cairn.backup(0).location(digest, false).await {
-        // Nodes of 0.3.0 remember nothing, and must still be backed up.
-        Err(cairn_client::Error::Invalid { .. }) => Ok(false),
-        known => known,
+async fn was_used(cairn: &Cairn, digests: &[u128]) -> Result<bool, cairn_client::Error> {
+    for digest in digests {
+        match cairn.backup(0).location(*digest, false).await {
+            // Nodes of 0.3.0 remember nothing, and must still be backed up.
+            Ok(false) | Err(cairn_client::Error::Invalid { .. }) => {}
+            known => return known,
+        }
     }
+    Ok(false)
 }
 
 impl Location {
     /// A failure is no reason to omit a backup.
     async fn record(&mut self) -> bool {
-        self.is_recorded = self.cairn.with_deadline(RECORD_WAIT_MAX).backup(0).location(self.digest, true).await.unwrap_or(false);
-        self.is_recorded
+        while let Some(&digest) = self.unrecorded.last()
+            && self.cairn.with_deadline(RECORD_WAIT_MAX).backup(0).location(digest, true).await.unwrap_or(false)
+        {
+            self.unrecorded.pop();
+        }
+        self.unrecorded.is_empty()
     }
 
     /// Retries until the cluster has recorded the location.
     pub(super) async fn keep_recording(mut self) -> std::convert::Infallible {
-        while !self.is_recorded {
+        while !self.unrecorded.is_empty() {
             tokio::time::sleep(RECORD_INTERVAL).await;
             self.record().await;
         }
