@@ -1,6 +1,7 @@
 //! Nodes with `--peers` that return without their data: under another name for their address, or only for one start.
 
 use std::collections::BTreeMap;
+use std::process::Command;
 use std::time::Duration;
 
 use cairn_bench::KeptPorts;
@@ -10,8 +11,8 @@ use crate::support::{Cluster, Process, cairn, pause, wait_for};
 use crate::{ClusterDir, serialize_tests};
 
 /// Machines 1 to 3 on one loopback address, which become nodes 1 to 3.
-struct Machines {
-    cluster: Cluster,
+pub struct Machines {
+    pub cluster: Cluster,
     running: BTreeMap<usize, Process>,
     /// The peer ports in the order of their sorted addresses, then the client ports.
     ports: Vec<u16>,
@@ -21,20 +22,27 @@ struct Machines {
 
 impl Machines {
     fn bootstrapped() -> Self {
+        Self::bootstrapped_with(cairn)
+    }
+
+    pub fn bootstrapped_with(binary: impl Fn() -> Command) -> Self {
         let (root, mut ports) = (ClusterDir::new(), cairn_bench::free_ports(6).expect("free ports"));
         std::fs::create_dir(root.cluster()).expect("the directory is writable");
         ports.sort_by_key(ToString::to_string);
         let cluster = Cluster::not_started(&root.cluster(), &addresses(&ports[3..]), 3);
         let kept = KeptPorts::keep(ports.iter().copied()).expect("sockets");
         let mut machines = Self { cluster, running: BTreeMap::new(), ports, _kept: kept, _root: root };
-        (1..=3).for_each(|machine| machines.start(machine, &format!("volume-{machine}"), "127.0.0.1"));
+        (1..=3).for_each(|machine| machines.start_with(binary(), machine, &format!("volume-{machine}"), "127.0.0.1"));
         machines.wait_for_voters([1, 2, 3]);
         machines.cluster.run(&["journal", "append", "a", "before"]).ok();
         machines
     }
 
     fn start(&mut self, machine: usize, dir: &str, host: &str) {
-        let mut command = cairn();
+        self.start_with(cairn(), machine, dir, host);
+    }
+
+    pub fn start_with(&mut self, mut command: Command, machine: usize, dir: &str, host: &str) {
         command.args(["node", "--cluster-name", "orders", "--peers", &addresses(&self.ports[..3]), "--advertise-host", host]);
         command.env("CAIRN_DATA_DIR", self.cluster.dir.join(dir)).env("CAIRN_CLUSTER__SECRET", "known to the nodes of this test");
         command.env("CAIRN_LISTEN__PEER", addresses(&[self.ports[machine - 1]])).env("CAIRN_LISTEN__HTTP", "127.0.0.1:0");
@@ -46,13 +54,13 @@ impl Machines {
         self.running.insert(machine, Process(command.stderr(log.expect("the directory is writable")).spawn().expect("it runs")));
     }
 
-    fn kill(&mut self, machine: usize) {
+    pub fn kill(&mut self, machine: usize) {
         self.running.remove(&machine).expect("it runs");
     }
 
     /// Waits until the check passes, and asserts that these are the only members.
     #[track_caller]
-    fn wait_for_voters(&self, voters: [u64; 3]) {
+    pub fn wait_for_voters(&self, voters: [u64; 3]) {
         let status = wait_for("the check passes", || {
             let checked = self.cluster.run(&["-o", "json", "cluster", "status", "--check"]);
             (checked.code == 0).then(|| checked.json())

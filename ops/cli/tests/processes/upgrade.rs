@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 
+use crate::rejoining::Machines;
 use crate::support::import::without_origins;
 use crate::support::{Cluster, Process, RunResult, cairn, wait_for, without_settings};
 use crate::{ClusterDir, Load, serialize_tests};
@@ -339,31 +340,16 @@ fn nodes_roll_back_in_place_and_by_replacement_until_the_upgrade_is_finished() {
 #[ignore = "needs the released binary: run `just compat`"]
 fn node_that_replaces_itself_does_not_end_the_rollback() {
     let _serial = serialize_tests();
-    let dir = ClusterDir::new();
-    let mut cluster = released_cluster(&dir.cluster());
-    let addresses = (1..=3).map(|node| cluster.ready()["nodes"][node - 1]["peer_address"].as_str().expect("text").to_owned());
-    let peers = Vec::from_iter(addresses).join(",");
-    Build::Released.run(&cluster.endpoints, &["journal", "append", "a", "one"]).ok();
-    roll(&mut cluster, Build::Current, || {});
-
-    cluster.kill_node(3);
-    std::fs::remove_dir_all(cluster.data_dir(3)).expect("the directory is writable");
-    let settings: toml::Table = std::fs::read_to_string(cluster.settings_file(3)).expect("it is readable").parse().expect("TOML");
-    let listen = toml::Table::from_iter([("listen".to_owned(), settings["listen"].clone())]);
-    std::fs::write(cluster.settings_file(3), listen.to_string()).expect("the file is writable");
-    let start = |cluster: &mut Cluster, build: Build| {
-        let mut node = build.command();
-        node.args(["node", "--cluster-name", "upgraded", "--peers", &peers, "--config"])
-            .arg(cluster.settings_file(3))
-            .arg("--data-dir")
-            .arg(cluster.data_dir(3));
-        cluster.spawn_node(3, &mut node);
-        wait_until_healthy(cluster);
+    let mut machines = Machines::bootstrapped_with(|| Build::Released.command());
+    let restart = |machines: &mut Machines, machine: usize, dir: &str, build: Build, voters: [u64; 3]| {
+        machines.kill(machine);
+        machines.start_with(build.command(), machine, dir, "127.0.0.1");
+        machines.wait_for_voters(voters);
     };
-    start(&mut cluster, Build::Current);
-    wait_for("it is recorded", || cluster.run(&["audit", "ls"]).out.contains("node join").then_some(()));
+    (1..=3).for_each(|machine| restart(&mut machines, machine, &format!("volume-{machine}"), Build::Current, [1, 2, 3]));
+    restart(&mut machines, 3, "new-volume", Build::Current, [1, 2, 4]);
+    wait_for("it is recorded", || machines.cluster.run(&["audit", "ls"]).out.contains("node join").then_some(()));
 
-    assert_eq!(cluster.stop_node(3), Some(0));
-    start(&mut cluster, Build::Released);
-    assert_eq!(cluster.ready()["nodes"][2]["version"], Build::Released.version());
+    restart(&mut machines, 3, "new-volume", Build::Released, [1, 2, 4]);
+    assert_eq!(machines.cluster.ready()["nodes"][2]["version"], Build::Released.version());
 }
