@@ -36,6 +36,8 @@ pub struct Journal {
     writer: WriterId,
     epoch: Option<WriterEpoch>,
     transfers: Option<watch::Sender<Transfer>>,
+    /// See [`with_saves_read`](crate::snapshot::with_saves_read).
+    pub(crate) saves_read: Option<cairn_machine::SaveNumber>,
 }
 
 /// How [`Journal::delete_to`] deletes events.
@@ -68,6 +70,7 @@ impl Journal {
             writer: WriterId::default(),
             epoch: None,
             transfers: None,
+            saves_read: None,
         }
     }
 

@@ -207,7 +207,7 @@ impl Maintenance {
             async move {
                 match opened.await {
                     Ok(messages) => Ok((messages.into_inner(), node)),
-                    Err(status) => Err(classify_new_call(&node, status, "statistics, pruning, repairs or audit trail").await),
+                    Err(status) => Err(classify_new_call(&node, status, "support for this command").await),
                 }
             }
         };

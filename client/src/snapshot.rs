@@ -59,6 +59,15 @@ impl From<Snapshot> for Payload {
     }
 }
 
+/// Returns a handle that neither replaces nor deletes a snapshot that was saved after the journal had `saves` saves. A save fails
+/// with [`Error::Overtaken`] or [`Error::Forgotten`] where another handle would read the count again.
+#[must_use]
+pub fn with_saves_read(journal: &Journal, saves: SaveNumber) -> Journal {
+    let mut journal = journal.clone();
+    journal.saves_read = Some(saves);
+    journal
+}
+
 impl Journal {
     /// Saves a snapshot atomically, replacing any snapshot at the same sequence number.
     ///
@@ -128,12 +137,16 @@ impl Journal {
         ticket.wait_until_first(deadline).await?;
         let is_large = matches!(save.data, SnapshotData::Uploaded { .. });
         let permit = if is_large { Some(self.client().upload_permit(self.persistence_id(), deadline).await?) } else { None };
-        let HighestReply { highest, epoch, writer, saves, .. } = self.read_at_leader(deadline).await?;
-        // Chunks carry no writer identity, so check for fencing now to avoid a useless upload.
-        if is_large && save.epoch.is_some_and(|own| own < epoch) {
-            return Err(Refusal::Fenced { epoch, writer, highest }.into());
+        if let Some(saves) = self.saves_read {
+            save.saves_read = saves;
+        } else {
+            let HighestReply { highest, epoch, writer, saves, .. } = self.read_at_leader(deadline).await?;
+            // Chunks carry no writer identity, so check for fencing now to avoid a useless upload.
+            if is_large && save.epoch.is_some_and(|own| own < epoch) {
+                return Err(Refusal::Fenced { epoch, writer, highest }.into());
+            }
+            save.saves_read = saves;
         }
-        save.saves_read = saves;
         let Some(permit) = permit else { return self.upload_and_save(save, &bytes, deadline).await };
         let abort = UploadAbort::new(&self, save.save_id, permit);
         let saved = self.upload_and_save(save, &bytes, UploadAbort::save_deadline(deadline)).await;
@@ -174,6 +187,7 @@ impl Journal {
                     uploads += 1;
                     chunks_stored = chunks;
                 }
+                outcome if self.saves_read.is_some() => return outcome,
                 // After this many saves since the read, the server cannot rule out a late retry of an applied save. The client
                 // can: no earlier attempt was applied.
                 Err(Error::Forgotten) if !*may_be_saved => {
@@ -312,7 +326,10 @@ impl Journal {
 
     /// Reads the save count, including pending saves. Read before the first attempt, so that a retry does not delete later saves.
     async fn saves(&self, deadline: Instant) -> Result<SaveNumber, Error> {
-        Ok(self.read_with_pending(deadline).await?.saves)
+        Ok(match self.saves_read {
+            Some(saves) => saves,
+            None => self.read_with_pending(deadline).await?.saves,
+        })
     }
 
     async fn send_save(&self, save: SaveSnapshot, may_be_saved: &mut bool, deadline: Instant) -> Result<SaveReply, Error> {

@@ -8,7 +8,7 @@ use cairn_api::v1::convert_offset_response::Result as Converted;
 use cairn_api::v1::mark_source_request::Mark;
 use cairn_api::v1::sources_client::SourcesClient;
 pub use cairn_api::v1::unconverted_offset::Cause as Unconvertible;
-use cairn_machine::{Source, SourceKind, WriterId};
+use cairn_machine::{OffsetRange, Source, SourceKind, WriterId};
 use tonic::{Request, Response, Status};
 
 use super::Cairn;
@@ -78,8 +78,33 @@ impl Cairn {
     ///
     /// [`Error::Unavailable`] if a shard has no quorum.
     pub async fn convert_offset(&self, name: Option<&WriterId>, kind: SourceKind, offset: i64) -> Result<Conversion, Error> {
+        self.convert(name, kind, offset, false).await
+    }
+
+    /// Like [`Self::convert_offset`], for a caller that has seen in the source that the offset is not between
+    /// [swapped events](Self::record_swapped).
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::convert_offset`].
+    pub async fn convert_checked_offset(
+        &self,
+        name: Option<&WriterId>,
+        kind: SourceKind,
+        offset: i64,
+    ) -> Result<Conversion, Error> {
+        self.convert(name, kind, offset, true).await
+    }
+
+    async fn convert(
+        &self,
+        name: Option<&WriterId>,
+        kind: SourceKind,
+        offset: i64,
+        is_checked: bool,
+    ) -> Result<Conversion, Error> {
         let source = Source { name: name.cloned().unwrap_or_default(), kind };
-        let request = v1::ConvertOffsetRequest { source: Some((&source).into()), source_offset: offset };
+        let request = v1::ConvertOffsetRequest { source: Some((&source).into()), source_offset: offset, is_checked };
         let call = self.call_sources(Effect::Read, request, |mut service, request| async move { service.convert(request).await });
         Ok(match call.await?.result.ok_or_else(|| Error::protocol("a conversion has no result"))? {
             Converted::Exact(exact) => {
@@ -107,6 +132,16 @@ impl Cairn {
     /// As for [`Self::record_copied`].
     pub async fn record_disorder(&self, source: &Source, from: i64) -> Result<(), Error> {
         self.mark_source(source, Mark::DisorderFrom(from)).await
+    }
+
+    /// Records that offsets in `range` may be after an event of a journal, but before an earlier event of it. Cairn stores a
+    /// journal in its own order, so no position matches such an offset.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::record_copied`].
+    pub async fn record_swapped(&self, source: &Source, OffsetRange { first, last }: OffsetRange) -> Result<(), Error> {
+        self.mark_source(source, Mark::Swapped(v1::OffsetRange { first, last })).await
     }
 
     /// Records that one offset converts to `to`, as for events that were migrated without their offsets.

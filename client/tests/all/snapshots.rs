@@ -378,6 +378,19 @@ async fn timestamp_zero_is_not_a_wildcard() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn handle_with_an_old_save_count_leaves_later_saves_alone() {
+    let cluster = MemoryCairn::new();
+    let journal = cluster.client().journal("account").unwrap();
+    journal.save_snapshot(snapshot(1, vec![1])).await.unwrap();
+    let late = cairn_client::internals::with_saves_read(&journal, journal.highest().await.unwrap().saves);
+    journal.save_snapshot(snapshot(2, vec![2])).await.unwrap();
+    assert!(matches!(late.save_snapshot(snapshot(2, vec![9])).await, Err(Error::Overtaken { .. })));
+    assert_eq!(late.delete_snapshot(SequenceNumber(2), None).await.unwrap(), 0);
+    assert_eq!(late.delete_snapshots(Criteria::LATEST).await.unwrap(), 1);
+    assert_eq!(Payload::from(journal.load_snapshot(Criteria::LATEST).await.unwrap().unwrap()), snapshot(2, vec![2]).payload);
+}
+
+#[tokio::test(start_paused = true)]
 async fn retried_deletion_spares_later_saves() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.client();

@@ -205,14 +205,6 @@ impl Restore {
         Ok(self.store(shard)?.list_journals("", after, PAGE_JOURNALS).await?.journals)
     }
 
-    /// The highest sequence number of one of a shard's journals, or 0 if it has none.
-    ///
-    /// # Errors
-    /// If the disk fails.
-    pub async fn highest(&self, shard: ShardId, persistence_id: &PersistenceId) -> Result<u64, RestoreError> {
-        Ok(self.store(shard)?.head(persistence_id).await?.map_or(0, |head| head.highest.0))
-    }
-
     /// Fences the old writers, makes this node the only voter, and makes the directory a node's. Everything is durable and closed on
     /// return.
     ///

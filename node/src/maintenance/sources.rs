@@ -9,7 +9,9 @@ use cairn_api::v1::convert_offset_response::Result as Conversion;
 use cairn_api::v1::unconverted_offset::Cause;
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_machine::limits::{SOURCE_PINS_MAX, SOURCES_MAX};
-use cairn_machine::{Command, MarkSource, PersistenceId, Position, Source, SourceKind, SourceMark, SourceState, Timestamp};
+use cairn_machine::{
+    Command, MarkSource, OffsetRange, PersistenceId, Position, Source, SourceKind, SourceMark, SourceState, Timestamp,
+};
 use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
 
@@ -109,17 +111,31 @@ impl Sources {
         })
     }
 
-    /// The position in each shard, or why there is none.
+    fn check_is_not_swapped(&self, source: &Source, offset: i64) -> Result<(), (Cause, String)> {
+        let swapped = self.states(source).filter_map(|state| state?.swapped).reduce(OffsetRange::join);
+        let Some(OffsetRange { last, .. }) = swapped.filter(|range| (range.first..=range.last).contains(&offset)) else {
+            return Ok(());
+        };
+        let message = format!(
+            "the source has put events before earlier ones of the same id, so an event might come again; let the projection get \
+             past {last} with the old plugin, or check the offset with `cairn migrate offsets DATABASE_URL --offset {offset} --record`"
+        );
+        Err((Cause::Swapped, message))
+    }
+
+    /// The position in each shard, or why there is none. `is_checked` tells that the offset is not between swapped events.
     async fn positions(
         &self,
         core: &Core,
         source: &Source,
         offset: i64,
+        is_checked: bool,
     ) -> Result<Result<Vec<Position>, (Cause, String)>, Failure> {
         if let Some(pinned) = self.pins(source, offset).collect() {
             return Ok(Ok(pinned));
         }
-        if let Err(refusal) = self.check_is_mapped(source, offset) {
+        let ordered = if is_checked { Ok(()) } else { self.check_is_not_swapped(source, offset) };
+        if let Err(refusal) = self.check_is_mapped(source, offset).and(ordered) {
             return Ok(Err(refusal));
         }
         let found = try_join_all(core.shards.iter().map(|shard| shard.store().position_of_offset(source, offset))).await;
@@ -143,7 +159,7 @@ pub(crate) async fn convert(core: &Core, request: v1::ConvertOffsetRequest, dead
     let (wanted, offset) = (Source::try_from(request.source.unwrap_or_default())?, request.source_offset);
     let sources = Sources::read(core, deadline).await?;
     let converted = match sources.select(&wanted, offset) {
-        Ok(source) => sources.positions(core, source, offset).await?.map(|positions| (source, positions)),
+        Ok(source) => sources.positions(core, source, offset, request.is_checked).await?.map(|positions| (source, positions)),
         Err(refusal) => Err(refusal),
     };
     Ok(match converted {
@@ -163,6 +179,9 @@ pub(crate) async fn mark(core: &Core, request: v1::MarkSourceRequest, deadline: 
     let mark = match request.mark.ok_or_else(|| Failure::new(Reason::Invalid, "mark: missing or unknown to this node"))? {
         v1::mark_source_request::Mark::CopiedTo(offset) => SourceMark::CopiedTo(offset),
         v1::mark_source_request::Mark::DisorderFrom(offset) => SourceMark::DisorderFrom(offset),
+        v1::mark_source_request::Mark::Swapped(v1::OffsetRange { first, last }) => {
+            SourceMark::Swapped(OffsetRange { first, last })
+        }
     };
     mark_shards(core, &request.source.unwrap_or_default().try_into()?, std::iter::repeat(mark), deadline).await
 }
@@ -181,7 +200,7 @@ pub(crate) async fn pin(core: &Core, request: v1::PinOffsetRequest, author: &Aut
     }
     let numbers = |positions: &[Position]| Vec::from_iter(positions.iter().map(ToString::to_string)).join(",");
     let detail = format!("offset {} of {:?}", text(&source, offset), source.name.as_str());
-    if let Ok(present) = sources.positions(core, &source, offset).await?
+    if let Ok(present) = sources.positions(core, &source, offset, false).await?
         && present != to.positions()
         && !request.replace
     {

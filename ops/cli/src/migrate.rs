@@ -25,7 +25,8 @@ mod verify;
 use std::cell::Cell;
 
 use anyhow::Context;
-use cairn_client::{Cairn, Deletion, Error, NewSnapshot};
+use cairn_client::internals::with_saves_read;
+use cairn_client::{Cairn, Deletion, Error, Journal, NewSnapshot, SourceKind};
 use cairn_machine::{Criteria, Event, Origin, PersistenceId, SequenceNumber, StoredEvent};
 use futures::{Stream, TryStreamExt, stream};
 use indicatif::ProgressBar;
@@ -85,7 +86,7 @@ pub async fn migrate(source: &Source, cairn: &Cairn, deletes_missing: bool) -> a
     let surveying = async |bar: &ProgressBar| survey(source, cairn, &mut journals, deletes_missing, &obstacles, bar).await;
     let survey = shown(progress::spinner("survey"), surveying).await?;
     let events = &source.schema.events;
-    let events = if survey.is_unordered { rows::with_due_keys(events) } else { events.clone() };
+    let events = if survey.swapped.is_some() { rows::with_due_keys(events) } else { events.clone() };
     let stores_offsets = recording::is_possible(cairn, source, survey.is_begun).await?;
     let run = Run { source, cairn, events, survey, stores_offsets };
     let Survey { missing_events, states, snapshots, journals: count, .. } = run.survey;
@@ -130,6 +131,9 @@ impl Run<'_> {
         let confirm = async || self.source.confirm().await;
         let mut imported = import::import_confirmed(inputs, self.cairn, &settings, bar, confirm).await?;
         if let Some(named) = settings.source.as_ref().filter(|_| imported.incomplete_journals == 0) {
+            if let Some(range) = self.survey.swapped.filter(|_| named.kind == SourceKind::EventNumbers) {
+                self.cairn.record_swapped(named, range).await?;
+            }
             let point = if rows == Some(Subject::Events) { self.source.point.events } else { self.source.point.states };
             imported.out_of_order = imported.out_of_order.max(recording::finish(self.cairn, named, point).await?.into());
         }
@@ -197,10 +201,10 @@ impl Run<'_> {
             if pair.source.exists {
                 let removed = removed_snapshots(self.cairn, &pair).await?;
                 if !removed.is_empty() {
-                    self.source.confirm().await?;
-                }
-                for number in removed {
-                    journal.delete_snapshot(number, None).await?;
+                    let journal = self.confirmed(&journal).await?;
+                    for number in removed {
+                        journal.delete_snapshot(number, None).await?;
+                    }
                 }
             } else {
                 // A durable state gets its last revision here, and `delete_missing` does the rest.
@@ -244,8 +248,7 @@ impl Run<'_> {
             let (journal, number) = (self.cairn.journal_of(id.clone()), snapshot.sequence_number);
             let is_new = snapshots::compare(&journal, &snapshot).await? != Found::Same;
             if is_new {
-                self.source.confirm().await?;
-                journal.save_snapshot(snapshot).await.with_context(|| format!("copy snapshot {number} of {id:?}"))?;
+                self.save(&journal, snapshot).await.with_context(|| format!("copy snapshot {number} of {id:?}"))?;
             }
             bar.inc(1);
             Ok(is_new)
@@ -253,6 +256,24 @@ impl Run<'_> {
         let all = rows::snapshots(&mut reader, &self.source.schema.snapshots);
         snapshots::for_each(all, copy, |is_new| stored += u64::from(is_new)).await?;
         Ok(stored)
+    }
+
+    async fn save(&self, journal: &Journal, snapshot: NewSnapshot) -> anyhow::Result<()> {
+        loop {
+            match self.confirmed(journal).await?.save_snapshot(snapshot.clone()).await {
+                // Other saves came first. They are not those of a later run if the lock is confirmed again.
+                Err(Error::Forgotten | Error::Overtaken { .. }) => {}
+                saved => return Ok(saved.map(drop)?),
+            }
+        }
+    }
+
+    /// A handle that changes only snapshots from before a moment at which this run held the lock, however late its commands
+    /// arrive. It is fenced once an application has taken over the journal.
+    async fn confirmed(&self, journal: &Journal) -> anyhow::Result<Journal> {
+        let saves = journal.highest().await?.saves;
+        self.source.confirm().await?;
+        Ok(with_saves_read(&journal.on_behalf_of(&self.source.writer, None), saves))
     }
 }
 

@@ -58,5 +58,7 @@ pub use reply::{
     Written,
 };
 pub use slice::{SLICES, Slice};
-pub use source::{MarkSource, Source, SourceId, SourceKind, SourceMark, SourceOffsets, SourceState, SourcedWrite, StoredOffsets};
+pub use source::{
+    MarkSource, OffsetRange, Source, SourceId, SourceKind, SourceMark, SourceOffsets, SourceState, SourcedWrite, StoredOffsets,
+};
 pub use view::View;

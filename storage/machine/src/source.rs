@@ -92,6 +92,8 @@ pub enum SourceMark {
     CopiedTo(i64),
     /// Lowers [`SourceState::disorder_from`].
     DisorderFrom(i64),
+    /// Widens [`SourceState::swapped`].
+    Swapped(OffsetRange),
     /// Adds to [`SourceState::pins`].
     Pin {
         /// The source's offset.
@@ -101,6 +103,23 @@ pub enum SourceMark {
         /// The position that the sender read for this offset. The command is rejected if that has changed.
         replaces: Option<Position>,
     },
+}
+
+/// The offsets of a source from `first` to `last`, inclusive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OffsetRange {
+    /// The lowest offset.
+    pub first: i64,
+    /// The highest offset.
+    pub last: i64,
+}
+
+impl OffsetRange {
+    /// The smallest range that contains both.
+    #[must_use]
+    pub fn join(self, other: Self) -> Self {
+        Self { first: self.first.min(other.first), last: self.last.max(other.last) }
+    }
 }
 
 /// What a shard knows about a source, apart from the mapped offsets.
@@ -114,6 +133,8 @@ pub struct SourceState {
     pub copied_to: Option<i64>,
     /// The lowest offset that came after a higher one, or after it was reported as copied.
     pub disorder_from: Option<i64>,
+    /// Covers every offset that is after an event of a journal, but before an earlier event of that journal.
+    pub swapped: Option<OffsetRange>,
     /// The positions that an operator has given for single offsets. At most [`crate::limits::SOURCE_PINS_MAX`].
     pub pins: BTreeMap<i64, Position>,
 }
@@ -122,7 +143,7 @@ impl SourceState {
     /// A source of which nothing is known.
     #[must_use]
     pub fn new(source: Source) -> Self {
-        Self { source, stored: None, copied_to: None, disorder_from: None, pins: BTreeMap::new() }
+        Self { source, stored: None, copied_to: None, disorder_from: None, swapped: None, pins: BTreeMap::new() }
     }
 }
 

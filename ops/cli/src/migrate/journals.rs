@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use cairn_client::{Cairn, HighestReply, Listing};
-use cairn_machine::{PersistenceId, SequenceNumber, WriterId};
+use cairn_machine::{OffsetRange, PersistenceId, SequenceNumber, WriterId};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use sqlx::postgres::PgRow;
 use sqlx::{AssertSqlSafe, PgConnection, Row, raw_sql};
@@ -30,8 +30,8 @@ pub struct Summary {
     pub removed_to: SequenceNumber,
     /// Its events or durable states after the point.
     pub later_rows: u64,
-    /// Whether its keys ever decrease.
-    pub is_unordered: bool,
+    /// Covers the keys that are after one of its events and before an earlier one. `None` if its keys never decrease.
+    pub swapped: Option<OffsetRange>,
     /// Whether it is a durable state.
     pub is_state: bool,
     /// The snapshots to copy, in increasing order.
@@ -76,7 +76,8 @@ impl<'o> Journals<'o> {
             "DECLARE journals SCROLL CURSOR FOR
              SELECT convert_from(id, 'UTF8') AS name, * FROM (
                 SELECT id, min(number) AS first, min(key) AS first_key, max(number) FILTER (WHERE due <= {last}) AS last,
-                    max(number) AS highest, count(*) FILTER (WHERE due > {last}) AS later, bool_or(due > key) AS is_unordered,
+                    max(number) AS highest, count(*) FILTER (WHERE due > {last}) AS later,
+                    min(key) FILTER (WHERE due > key) AS first_swapped, max(due - 1) FILTER (WHERE due > key) AS last_swapped,
                     min(number) FILTER (WHERE NOT deleted) AS first_live, max(number) FILTER (WHERE deleted) AS last_deleted,
                     bool_or(key IS NULL OR number IS NULL OR number = 0) AS is_incomplete, min(number) FILTER (WHERE number = previous) AS repeated
                 FROM (SELECT convert_to(id, 'UTF8') AS id, number, key, coalesce(deleted, false) AS deleted, {DUE} AS due,
@@ -188,6 +189,7 @@ fn summary(row: &PgRow, obstacles: &Obstacles) -> anyhow::Result<Option<(Persist
         refuse("an event is deleted after one that is not; Cairn deletes only from the start, so remove or restore it")?;
     }
     let before = |first: SequenceNumber, otherwise| first.0.checked_sub(1).map_or(otherwise, SequenceNumber);
+    let first_swapped = row.try_get::<Option<i64>, _>("first_swapped")?;
     let summary = Summary {
         exists: true,
         first,
@@ -196,7 +198,7 @@ fn summary(row: &PgRow, obstacles: &Obstacles) -> anyhow::Result<Option<(Persist
         deleted_to: before(first_live, highest.max(marker)),
         removed_to: before(first, marker),
         later_rows: (integer("later")? + integer("later_states")?).unsigned_abs(),
-        is_unordered: is_true("is_unordered")?,
+        swapped: first_swapped.zip(row.try_get("last_swapped")?).map(|(first, last)| OffsetRange { first, last }),
         is_state: states == 1,
         snapshots_left_out: integer("all_snapshots")?.unsigned_abs() - newest.len() as u64,
         // One without a valid number is refused when its row is read.

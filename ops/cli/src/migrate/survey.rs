@@ -2,7 +2,7 @@
 //! also reads every row.
 
 use cairn_client::Cairn;
-use cairn_machine::{Criteria, SequenceNumber};
+use cairn_machine::{Criteria, OffsetRange, SequenceNumber};
 use futures::TryStreamExt;
 use indicatif::ProgressBar;
 use serde::Serialize;
@@ -47,7 +47,8 @@ pub(super) struct Survey {
     pub account: Account,
     /// No missing event has a lower key.
     pub first_key: Option<i64>,
-    pub is_unordered: bool,
+    /// Covers [`Summary::swapped`](super::journals::Summary::swapped) of all journals.
+    pub swapped: Option<OffsetRange>,
     /// Whether an earlier run has copied events.
     pub is_begun: bool,
     /// An upper bound, because numbers may have gaps.
@@ -146,6 +147,9 @@ pub(super) async fn survey(
                     &format!("--delete-missing would delete {removed} event(s) and {snapshots} snapshot(s)"),
                 );
             }
+            if obstacles.is_dry_run {
+                check_nothing_is_lost(pair).or_else(|lost| obstacles.report(lost))?;
+            }
             if summary.snapshots.last().copied().unwrap_or_default() < summary.deleted_to {
                 survey.account.journals_without_snapshot += 1;
                 if obstacles.is_dry_run || survey.account.journals_without_snapshot <= NAMED_MAX {
@@ -174,6 +178,18 @@ pub(super) async fn survey(
     Ok(survey)
 }
 
+/// Refuses a journal of which the cluster has deleted more than the source. A run finds that when it compares both sides.
+fn check_nothing_is_lost(pair: &Pair) -> Result<(), ExitError> {
+    let (source, head) = (&pair.source, pair.head());
+    if source.first.0 == 0 || (head.deleted_to <= source.deleted_to && head.removed_to <= source.removed_to) {
+        return Ok(());
+    }
+    let (id, to) = (&pair.id, head.deleted_to);
+    let message =
+        format!("the cluster has deleted events of {id:?} up to {to} that the source has; migrate into an empty cluster");
+    Err(ExitError::new(Exit::Rejected, message))
+}
+
 impl Survey {
     fn new(source: &Source, left_out: &[String]) -> Self {
         let account = Account {
@@ -191,7 +207,7 @@ impl Survey {
         Self {
             account,
             first_key: None,
-            is_unordered: false,
+            swapped: None,
             is_begun: false,
             missing_events: 0,
             journals: 0,
@@ -206,7 +222,7 @@ impl Survey {
         let lacks_marks = head.deleted_to < summary.deleted_to || head.removed_to < summary.removed_to;
         self.journals_lacking_marks += u64::from(lacks_marks && summary.later_rows == 0);
         self.is_begun |= pair.head().highest.0 > 0;
-        self.is_unordered |= summary.is_unordered;
+        self.swapped = self.swapped.into_iter().chain(summary.swapped).reduce(OffsetRange::join);
         self.journals += 1;
         self.states += u64::from(summary.is_state);
         self.snapshots += summary.snapshots.len() as u64;

@@ -243,9 +243,21 @@ fn number_between_swapped_events_of_a_journal_is_refused() {
     sides.migrate(&[]).ok();
     for number in ["2", "3"] {
         assert_fails(&sides.offsets(&["--offset", number]), 4, "event 2 would come again; let the projection catch up to 4");
+        assert_fails(&sides.cluster.run(&["migrate", "offsets", "--offset", number]), 4, "let the projection get past 3");
     }
     assert_eq!(sides.after(sides.offsets(&["-o", "json", "--offset", "1"])), "a/2 b/1 b/2 c/1");
     assert_eq!(sides.after(sides.offsets(&["-o", "json", "--offset", "4"])), "c/1");
+}
+
+#[test]
+fn number_between_two_swaps_needs_the_database_once() {
+    let Some(sides) = Sides::start(JDBC, "1") else { return };
+    sides.insert("a/2 a/1 c/1 b/2 b/1");
+    sides.migrate(&[]).ok();
+    let without_database = || sides.cluster.run(&["-o", "json", "migrate", "offsets", "--offset", "3"]);
+    assert_fails(&without_database(), 4, "DATABASE_URL --offset 3 --record");
+    assert_eq!(sides.after(sides.offsets(&["-o", "json", "--offset", "3", "--record"])), "b/1 b/2");
+    assert_eq!(sides.after(without_database()), "b/1 b/2");
 }
 
 #[test]

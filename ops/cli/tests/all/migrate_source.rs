@@ -202,3 +202,22 @@ fn dry_run_counts_what_a_run_deletes() {
         json!({"missing_journals_deleted": 0, "events_deleted": 0, "events_deleted_permanently": 0, "snapshots_deleted": 0});
     assert_has(&sides.migrate(&["--dry-run"]).json(), &nothing);
 }
+
+#[test]
+fn dry_run_finds_what_the_cluster_has_deleted_since_the_last_run() {
+    let Some(sides) = Sides::start(JDBC, "1") else { return };
+    sides.insert("hidden/1 hidden/2 removed/1 removed/2 whole/1");
+    sides.migrate(&[]).ok();
+    sides.cluster.run(&["journal", "delete-to", "hidden", "1"]).ok();
+    sides.cluster.run(&["journal", "delete-to", "removed", "1", "--permanent"]).ok();
+    let dry = sides.migrate(&["--dry-run"]);
+    ["\"hidden\" up to 1", "\"removed\" up to 1", "2 obstacle(s)"].iter().for_each(|text| assert_fails(&dry, 4, text));
+    assert_fails(&sides.migrate(&[]), 4, "2 journal(s)");
+}
+
+#[test]
+fn many_snapshots_of_one_journal_are_copied() {
+    let Some(sides) = Sides::start(JDBC, "1") else { return };
+    sides.sql("INSERT INTO snapshot (persistence_id, sequence_number, snapshot_payload) SELECT 'a', n, 'x' FROM generate_series(1, 100) n");
+    assert_has(&sides.migrate(&[]).json(), &json!({"snapshots_stored": 100, "different_journals": 0}));
+}

@@ -3,12 +3,13 @@
 use super::DecodeError;
 use super::wire::{Reader, Sink, bytes_field, option, signed, varint};
 use crate::ids::Position;
-use crate::source::{MarkSource, Source, SourceKind, SourceMark, SourceOffsets, SourceState, StoredOffsets};
+use crate::source::{MarkSource, OffsetRange, Source, SourceKind, SourceMark, SourceOffsets, SourceState, StoredOffsets};
 
 // Persisted: never reuse a number.
 const COPIED_TO: u8 = 0;
 const DISORDER_FROM: u8 = 1;
 const PIN: u8 = 2;
+const SWAPPED: u8 = 3;
 
 fn put_source(sink: &mut impl Sink, source: &Source) {
     bytes_field(sink, source.name.as_bytes());
@@ -36,6 +37,7 @@ pub(super) fn put_mark<S: Sink>(sink: &mut S, command: &MarkSource) {
     let (kind, offset) = match command.mark {
         SourceMark::CopiedTo(offset) => (COPIED_TO, offset),
         SourceMark::DisorderFrom(offset) => (DISORDER_FROM, offset),
+        SourceMark::Swapped(range) => (SWAPPED, range.first),
         SourceMark::Pin { offset, .. } => (PIN, offset),
     };
     sink.put_byte(kind);
@@ -43,6 +45,8 @@ pub(super) fn put_mark<S: Sink>(sink: &mut S, command: &MarkSource) {
     if let SourceMark::Pin { position, replaces, .. } = command.mark {
         varint(sink, position.0);
         option(sink, replaces, |sink, replaced| varint(sink, replaced.0));
+    } else if let SourceMark::Swapped(range) = command.mark {
+        signed(sink, range.last);
     }
 }
 
@@ -51,6 +55,7 @@ pub(super) fn mark(reader: &mut Reader<'_>) -> Result<MarkSource, DecodeError> {
     let mark = match (reader.byte()?, reader.signed()?) {
         (COPIED_TO, offset) => SourceMark::CopiedTo(offset),
         (DISORDER_FROM, offset) => SourceMark::DisorderFrom(offset),
+        (SWAPPED, first) => SourceMark::Swapped(OffsetRange { first, last: reader.signed()? }),
         (PIN, offset) => SourceMark::Pin { offset, position: position(reader)?, replaces: reader.option(position)? },
         _ => return Err(reader.malformed()),
     };
@@ -66,6 +71,7 @@ pub(crate) fn put_source_state<S: Sink>(sink: &mut S, state: &SourceState) {
     });
     option(sink, state.copied_to, signed);
     option(sink, state.disorder_from, signed);
+    option(sink, state.swapped, |sink, range| [range.first, range.last].into_iter().for_each(|offset| signed(sink, offset)));
     varint(sink, state.pins.len() as u64);
     for (offset, position) in &state.pins {
         signed(sink, *offset);
@@ -79,6 +85,7 @@ pub(super) fn source_state(reader: &mut Reader<'_>) -> Result<SourceState, Decod
         Ok(StoredOffsets { first_position: position(reader)?, lowest: reader.signed()?, highest: reader.signed()? })
     })?;
     (state.copied_to, state.disorder_from) = (reader.option(Reader::signed)?, reader.option(Reader::signed)?);
+    state.swapped = reader.option(|reader| Ok(OffsetRange { first: reader.signed()?, last: reader.signed()? }))?;
     for _ in 0..reader.count()? {
         let offset = reader.signed()?;
         if state.pins.last_key_value().is_some_and(|(previous, _)| *previous >= offset) {

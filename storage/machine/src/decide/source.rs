@@ -50,6 +50,7 @@ pub(super) fn decide_mark(shard: &ShardState, MarkSource { source, mark, .. }: &
     match *mark {
         SourceMark::CopiedTo(offset) => state.copied_to = state.copied_to.max(Some(offset)),
         SourceMark::DisorderFrom(offset) => lower(&mut state.disorder_from, offset),
+        SourceMark::Swapped(range) => state.swapped = Some(state.swapped.unwrap_or(range).join(range)),
         SourceMark::Pin { offset, position, replaces } => {
             let replaced = state.pins.insert(offset, position);
             if replaced != replaces && replaced != Some(position) {

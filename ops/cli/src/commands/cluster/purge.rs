@@ -130,7 +130,13 @@ pub async fn run(options: &GlobalOptions) -> anyhow::Result<()> {
 pub async fn dry_run(options: &GlobalOptions) -> anyhow::Result<()> {
     let cairn = connect(options).await?;
     let request = PurgeRequest { cluster_id: cairn.cluster_id().await?.to_string(), dry_run: true, ..PurgeRequest::default() };
-    let remains = Remains::from(cairn.cluster().purge(request).await?);
+    let remains = Remains::from(cairn.cluster().purge(request).await.map_err(|error| match error {
+        // A node of 0.3.0 does not know `dry_run`, and misses the id of a real purge.
+        Error::Invalid { message } if message.starts_with("purge_id") => {
+            Error::Invalid { message: "this node has no dry run of a purge; upgrade all nodes of the cluster".into() }
+        }
+        error => error,
+    })?);
     let lines = Vec::from_iter([format!("Would erase {}.", remains.covered())].into_iter().chain(remains.lines()));
     options.output.record_or_lines(&DryRunReport { dry_run: true, remains }, &lines)
 }

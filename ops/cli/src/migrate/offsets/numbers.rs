@@ -107,7 +107,7 @@ impl<'a> Numbers<'a> {
                  database: `cairn migrate offsets DATABASE_URL --offset {number}`, with --record to let the cluster keep it"
             )));
         }
-        let mut conversion = self.cairn.convert_offset(self.name.as_ref(), self.subject.numbers(), number).await?;
+        let mut conversion = self.convert_in_cluster(number).await?;
         if matches!(conversion, Conversion::Refused { reason: Unconvertible::BeyondLast, .. })
             && let Some(end) = self.copied_end(last).await?
         {
@@ -117,7 +117,7 @@ impl<'a> Numbers<'a> {
                      deleted, use {end} instead"
                 )));
             }
-            conversion = self.cairn.convert_offset(self.name.as_ref(), self.subject.numbers(), end).await?;
+            conversion = self.convert_in_cluster(end).await?;
         }
         match conversion {
             Conversion::Exact { offset, .. } => Ok(Ok(Offset::from_bytes(offset.as_bytes())?)),
@@ -127,6 +127,15 @@ impl<'a> Numbers<'a> {
             Conversion::Refused { reason: Unconvertible::BeyondLast, message } => Ok(Err(message)),
             Conversion::Refused { reason: Unconvertible::Ambiguous, message } => Err(refused(message + " (--source NAME)")),
             Conversion::Refused { message, .. } => Err(refused(message)),
+        }
+    }
+
+    /// With the journal at hand, `number` has passed [`check_divides_journals`].
+    async fn convert_in_cluster(&self, number: i64) -> Result<Conversion, cairn_client::Error> {
+        let (name, kind) = (self.name.as_ref(), self.subject.numbers());
+        match self.journal {
+            Some(_) => self.cairn.convert_checked_offset(name, kind, number).await,
+            None => self.cairn.convert_offset(name, kind, number).await,
         }
     }
 

@@ -302,13 +302,15 @@ fn encoding_of_source_offsets_is_unchanged() {
     let mut commands = vec![sourced(write.clone()), sourced(Write { marks: Some(Box::new(marks)), ..write })];
     let pin = SourceMark::Pin { offset: 9, position: Position(300), replaces: Some(Position(2)) };
     let command = |mark| Command::MarkSource(Box::new(MarkSource { key: name("0"), source: source.clone(), mark }));
-    commands.extend([SourceMark::CopiedTo(7), SourceMark::DisorderFrom(-8), pin].map(command));
+    let swapped = crate::OffsetRange { first: 2, last: 4 };
+    commands.extend([SourceMark::CopiedTo(7), SourceMark::DisorderFrom(-8), pin, SourceMark::Swapped(swapped)].map(command));
     let batch = Batch { moment: Timestamp(7), commands };
     check("format-v3/source-offsets", &batch, &batch.encode(), Batch::decode);
     let known = SourceState {
         stored: Some(StoredOffsets { first_position: Position(1), lowest: -300, highest: 6 }),
         copied_to: Some(7),
         disorder_from: Some(-8),
+        swapped: Some(swapped),
         pins: [(9, Position(300))].into(),
         source: Source { kind: SourceKind::StateNumbers, ..source.clone() },
     };
