@@ -6,7 +6,7 @@ use std::process::Command;
 use cairn_client::Cairn;
 
 use crate::support::{Cluster, DEADLINE, RunResult, cairn, run, wait_for};
-use crate::{ClusterDir, one_thread, serialize_tests};
+use crate::{ClusterDir, one_thread};
 
 /// Enough journals to write to both shards.
 const JOURNALS: [&str; 4] = ["a", "b", "c", "d"];
@@ -138,7 +138,6 @@ impl Machines {
 
 #[test]
 fn all_nodes_move_to_new_addresses_and_need_no_overrides_afterwards() {
-    let _serial = serialize_tests();
     let mut machines = Machines::with_initial_members();
     machines.cluster.kill_all();
 
@@ -176,7 +175,6 @@ fn all_nodes_move_to_new_addresses_and_need_no_overrides_afterwards() {
 
 #[test]
 fn nodes_move_one_at_a_time_while_a_client_keeps_writing() {
-    let _serial = serialize_tests();
     let (mut machines, runtime) = (Machines::with_initial_members(), one_thread());
     let application = runtime.block_on(Cairn::builder().endpoints([client(1)]).deadline(DEADLINE).connect()).expect("connects");
     let claim = |id| runtime.block_on(async { application.journal(id).expect("a valid id").claim().await }).expect("is claimed");
@@ -212,7 +210,6 @@ fn nodes_move_one_at_a_time_while_a_client_keeps_writing() {
 
 #[test]
 fn two_nodes_swap_addresses() {
-    let _serial = serialize_tests();
     let mut machines = Machines::with_initial_members();
     machines.cluster.kill_all();
     let (swapped, overrides) = ([2, 1, 3], format!("addresses.overrides = {:?}", [1, 2, 3].map(peer)));
@@ -232,7 +229,6 @@ fn two_nodes_swap_addresses() {
 
 #[test]
 fn live_copy_and_bad_input_are_refused() {
-    let _serial = serialize_tests();
     let mut machines = Machines::with_initial_members();
     machines.cluster.kill_node(3);
     let copied = Command::new("cp").arg("-r").args([machines.path("data-3"), machines.path("copy")]).status();
@@ -271,7 +267,6 @@ fn live_copy_and_bad_input_are_refused() {
 
 #[test]
 fn cluster_started_with_peers_moves_with_only_a_new_list() {
-    let _serial = serialize_tests();
     let mut machines = Machines::new();
     let start = |machines: &mut Machines, node: usize, listed: [usize; 3]| {
         let host = listed[node - 1];

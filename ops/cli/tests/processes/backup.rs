@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::one_address::{make_leader, texts};
 use crate::support::import::Import;
 use crate::support::{Cluster, Process, RunResult, cairn, closed_address, pause, read_to_end, send, wait_for};
-use crate::{ClusterDir, create_cluster, one_thread, serialize_tests};
+use crate::{ClusterDir, create_cluster, one_thread};
 
 const SAMPLE: &str = include_str!("../../data/sample.jsonl");
 
@@ -200,7 +200,6 @@ pub fn round_trip(root: &ClusterDir, archive: &Archive) {
 
 #[test]
 fn backup_across_a_killed_leader_restores_everything_on_three_new_nodes() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let url = format!("file://{}", text(&root.cluster().with_file_name("archive")));
     round_trip(&root, &Archive::at(url, Vec::new()));
@@ -220,7 +219,6 @@ fn subscribed(cluster: &Cluster, offset: &SubscriptionOffset) -> Result<(Vec<Str
 
 #[test]
 fn restore_to_just_before_a_permanent_deletion_brings_the_events_back() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = single_node(&root.cluster());
     let archive = Archive::in_directory(&cluster.dir.join("archive"));
@@ -269,7 +267,6 @@ pub fn metric(address: &str, name: &str) -> f64 {
 
 #[test]
 fn dead_target_blocks_no_write_and_the_agent_catches_up() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = single_node(&root.cluster());
     let (path, http) = (cluster.dir.join("archive"), format!("127.0.0.1:{}", cairn_bench::free_ports(1).expect("a port")[0]));
@@ -307,7 +304,6 @@ fn dead_target_blocks_no_write_and_the_agent_catches_up() {
 
 #[test]
 fn pruning_removes_old_objects_and_a_second_agent_stops() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let cluster = single_node(&root.cluster());
     let path = cluster.dir.join("archive");

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::backup::{Archive, refused, text};
 use crate::one_address::texts;
 use crate::support::{Cluster, run};
-use crate::{ClusterDir, serialize_tests};
+use crate::ClusterDir;
 
 fn fixture() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../backup/testdata/archive-v1")
@@ -26,7 +26,6 @@ fn objects() -> Vec<String> {
 
 #[test]
 fn archive_of_version_1_restores() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let dir = root.cluster();
     let cluster = Cluster::not_started(&dir, &Cluster::create(&dir, &["--nodes", "1"]), 1);
@@ -48,7 +47,6 @@ fn archive_of_version_1_restores() {
 
 #[test]
 fn flipped_bit_or_truncation_in_any_object_fails_verify_and_restore() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let (dir, objects) = (root.cluster(), objects());
     Cluster::create(&dir, &["--nodes", "1"]);

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use crate::backup::{Archive, refused, round_trip, single_node, text};
 use crate::support::{Process, closed_address, wait_for};
-use crate::{ClusterDir, serialize_tests};
+use crate::ClusterDir;
 
 fn at(endpoint: String, url: &str) -> Archive {
     let keys = [("AWS_ACCESS_KEY_ID", "test".to_owned()), ("AWS_SECRET_ACCESS_KEY", "test".to_owned())];
@@ -19,14 +19,12 @@ fn on_server(url: &str) -> Archive {
 #[test]
 #[ignore = "needs an S3 server: run ops/backup/test-s3"]
 fn backup_across_a_killed_leader_restores_everything_from_s3() {
-    let _serial = serialize_tests();
     round_trip(&ClusterDir::new(), &on_server("s3://backups/round trip/prod"));
 }
 
 #[test]
 #[ignore = "needs an S3 server: run ops/backup/test-s3"]
 fn bucket_is_pruned_and_a_wrong_one_is_reported() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let cluster = single_node(&root.cluster());
     let archive = on_server("s3://backups/pruned");
@@ -48,7 +46,6 @@ fn bucket_is_pruned_and_a_wrong_one_is_reported() {
 #[test]
 #[ignore = "needs an S3 server: run ops/backup/test-s3"]
 fn locked_bucket_with_a_private_authority_and_foreign_keys_is_usable() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let cluster = single_node(&root.cluster());
     let variable = |name| std::env::var(name).expect("ops/backup/test-s3 runs this test");

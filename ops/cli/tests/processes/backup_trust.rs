@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::backup::{Archive, metric, refused, single_node, text};
 use crate::one_address::texts;
 use crate::support::{Cluster, Process, RunResult, run, send, skip, wait_for, without_settings};
-use crate::{ClusterDir, MIB, Mounts, NO_MOUNT, serialize_tests};
+use crate::{ClusterDir, MIB, Mounts, NO_MOUNT};
 
 fn free_address() -> String {
     format!("127.0.0.1:{}", cairn_bench::free_ports(1).expect("a port")[0])
@@ -42,7 +42,6 @@ fn restored(archive: &Archive, cluster: &mut Cluster, name: &str, more: &[&str])
 
 #[test]
 fn stopped_agent_stores_a_last_point_or_fails() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = single_node(&root.cluster());
     let archive = Archive::in_directory(&cluster.dir.join("archive"));
@@ -62,7 +61,6 @@ fn stopped_agent_stores_a_last_point_or_fails() {
 
 #[test]
 fn deleted_bases_are_reported_and_replaced() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = single_node(&root.cluster());
     let (path, http) = (cluster.dir.join("archive"), free_address());
@@ -91,7 +89,6 @@ fn deleted_bases_are_reported_and_replaced() {
 
 #[test]
 fn time_of_an_event_selects_the_state_before_it_and_unclear_times_are_refused() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = single_node(&root.cluster());
     let archive = Archive::in_directory(&cluster.dir.join("archive"));
@@ -118,7 +115,6 @@ fn time_of_an_event_selects_the_state_before_it_and_unclear_times_are_refused() 
 
 #[test]
 fn full_target_is_pruned_and_the_agent_resumes() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = single_node(&root.cluster());
     let volumes = cluster.dir.join("volumes");
@@ -146,7 +142,6 @@ fn full_target_is_pruned_and_the_agent_resumes() {
 
 #[test]
 fn archive_is_private_and_foreign_files_in_it_are_skipped() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = single_node(&root.cluster());
     let path = cluster.dir.join("archive");
@@ -187,7 +182,6 @@ fn archive_works(archive: &Archive, cluster: &mut Cluster) {
 
 #[test]
 fn idle_agent_stores_nothing_and_waits_for_a_volume_that_is_gone() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = single_node(&root.cluster());
     let (volume, away, http) = (cluster.dir.join("volume"), cluster.dir.join("away"), free_address());
@@ -219,7 +213,6 @@ fn idle_agent_stores_nothing_and_waits_for_a_volume_that_is_gone() {
 
 #[test]
 fn archive_is_not_begun_again_on_an_empty_mount_point_without_the_flag() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = single_node(&root.cluster());
     let (volume, away) = (cluster.dir.join("volume"), cluster.dir.join("away"));
@@ -252,7 +245,6 @@ fn archive_is_not_begun_again_on_an_empty_mount_point_without_the_flag() {
 
 #[test]
 fn restore_warns_of_read_models_and_its_command_lists_the_journals_that_went_back() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = single_node(&root.cluster());
     let archive = Archive::in_directory(&cluster.dir.join("archive"));

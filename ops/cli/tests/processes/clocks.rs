@@ -11,11 +11,10 @@ use crate::backup::Archive;
 use crate::monitoring::SkewedClock;
 use crate::one_address::{make_leader, texts};
 use crate::support::{Cluster, pause};
-use crate::{ClusterDir, create_cluster, serialize_tests};
+use crate::{ClusterDir, create_cluster};
 
 #[test]
 fn restore_to_just_before_a_deletion_is_not_misled_by_the_clock_of_one_node() {
-    let _serial = serialize_tests();
     for error_seconds in [-3_600, 10 * 365 * 24 * 3_600] {
         let root = ClusterDir::new();
         let mut cluster = create_cluster(&root.cluster());

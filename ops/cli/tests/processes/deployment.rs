@@ -15,7 +15,7 @@ use manifests::{Container, Probe};
 use serde_json::Value;
 
 use crate::support::{Cluster, DEADLINE, Process, RunResult, cairn, run, wait_for};
-use crate::{ClusterDir, Load, serialize_tests};
+use crate::{ClusterDir, Load};
 
 /// The containers of a manifest, numbered from 1.
 struct Deployment {
@@ -184,7 +184,6 @@ fn find_in_log(data_dir: &Path, marker: &str) -> Option<(PathBuf, u64)> {
 
 fn bootstraps_and_repairs_itself(containers: Vec<Container>, seed: u64) {
     const MARKER: &str = "the bytes that will be corrupted";
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut deployment = Deployment::new(containers, &root.cluster());
 
@@ -240,7 +239,6 @@ fn stateful_set_bootstraps_and_repairs_a_wiped_and_a_corrupt_node() {
 
 #[test]
 fn restore_job_fills_a_new_volume_and_the_old_ones_still_serve_afterward() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut deployment = Deployment::new(manifests::stateful_set(), &root.cluster());
     let start_and_read = |deployment: &mut Deployment| {

@@ -8,7 +8,7 @@ use cairn_client::Cairn;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::support::{Cluster, DEADLINE, cairn, skip, wait_for};
-use crate::{ClusterDir, create_cluster, one_thread, serialize_tests};
+use crate::{ClusterDir, create_cluster, one_thread};
 
 /// Idle connections per port.
 const FLOOD: usize = 1_100;
@@ -33,7 +33,6 @@ fn flood(cluster: &Cluster, port: &str, preamble: &[u8]) -> Vec<TcpStream> {
 
 #[test]
 fn flood_of_idle_connections_stops_neither_storage_nor_other_ports() {
-    let _alone = serialize_tests();
     let maximum = getrlimit(Resource::Nofile).maximum;
     if maximum.is_some_and(|limit| limit < 4 * FLOOD as u64)
         || setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).is_err()
@@ -84,7 +83,6 @@ fn flood_of_idle_connections_stops_neither_storage_nor_other_ports() {
 
 #[test]
 fn client_over_the_connection_limit_is_told_the_cause() {
-    let _alone = serialize_tests();
     let dir = ClusterDir::new();
     let endpoints = Cluster::create(&dir.cluster(), &["--nodes", "1"]);
     let mut cluster = Cluster::not_started(&dir.cluster(), &endpoints, 1);
@@ -109,7 +107,6 @@ fn client_over_the_connection_limit_is_told_the_cause() {
 
 #[test]
 fn node_runs_under_a_very_low_limit_and_names_a_safe_one() {
-    let _alone = serialize_tests();
     let dir = ClusterDir::new();
     let mut cluster = create_cluster(&dir.cluster());
     (1..=3).for_each(|node| start_under(&mut cluster, node, 256));

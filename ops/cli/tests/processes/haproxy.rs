@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{Builder, Scope, ScopedJoinHandle};
 
 use crate::one_address::{Proxied, Tail, make_leader, texts, use_data_commands, wait_until_healthy};
-use crate::serialize_tests;
 use crate::support::import::{Import, without_origins};
 use crate::support::{Cluster, Process, wait_for};
 
@@ -93,7 +92,6 @@ impl Drop for Repeated<'_> {
 
 fn survives_killed_leaders(bind: &str) {
     const BATCH: usize = 50;
-    let _serial = serialize_tests();
     let mut proxied = Proxied::start(3);
     let _haproxy = start_haproxy(&mut proxied, bind);
     let user = &Cluster::not_started(&proxied.cluster.dir, &proxied.cluster.endpoints, 0);

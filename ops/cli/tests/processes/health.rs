@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use crate::monitoring::{lines, metric, wait_for_line};
 use crate::one_address::make_leader;
 use crate::support::{Cluster, cairn, read_to_end, wait_for};
-use crate::{ClusterDir, Load, create_cluster, serialize_tests};
+use crate::{ClusterDir, Load, create_cluster};
 
 /// The content of a snapshot that no client reads, repeated.
 const COLD: &str = "data that only the scrubber reads ";
@@ -115,7 +115,6 @@ fn wait_until_repaired(cluster: &mut Cluster, node: usize, corruption: &Corrupti
 
 #[test]
 fn corrupt_leader_fails_the_check_and_is_repaired_while_clients_are_served() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = with_cold_data(create_cluster(&root.cluster()), &[Scrub::Often; 3]);
     make_leader(&cluster, 1);
@@ -139,7 +138,6 @@ fn corrupt_leader_fails_the_check_and_is_repaired_while_clients_are_served() {
 
 #[test]
 fn source_that_turns_out_to_be_corrupt_keeps_running_and_is_repaired_next() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = with_cold_data(create_cluster(&root.cluster()), &[Scrub::Often, Scrub::Off, Scrub::Off]);
     // The leader is asked last.
@@ -155,7 +153,6 @@ fn source_that_turns_out_to_be_corrupt_keeps_running_and_is_repaired_next() {
 
 #[test]
 fn repair_resumes_after_a_kill_before_and_during_the_transfer() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = with_cold_data(create_cluster(&root.cluster()), &[Scrub::Often; 3]);
     make_leader(&cluster, 3);
@@ -175,7 +172,6 @@ fn repair_resumes_after_a_kill_before_and_during_the_transfer() {
 
 #[test]
 fn without_an_intact_copy_every_node_keeps_its_store_and_serves() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let cluster = with_cold_data(create_cluster(&root.cluster()), &[Scrub::Often, Scrub::Off, Scrub::Off]);
     let corruptions = [3, 2, 1].map(|node| Corruption::corrupt(&cluster, node));
@@ -190,7 +186,6 @@ fn without_an_intact_copy_every_node_keeps_its_store_and_serves() {
 
 #[test]
 fn single_node_stays_corrupt_and_serves_until_its_file_is_restored() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let endpoints = Cluster::create(&root.cluster(), &["--nodes", "1", "--shards", "2"]);
     let mut cluster = with_cold_data(Cluster::not_started(&root.cluster(), &endpoints, 1), &[Scrub::Often]);
@@ -210,7 +205,6 @@ fn single_node_stays_corrupt_and_serves_until_its_file_is_restored() {
 
 #[test]
 fn leader_or_follower_that_reaches_no_peer_stops_serving_until_a_quorum_is_back() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = create_cluster(&root.cluster());
     (1..=3).for_each(|node| start(&mut cluster, node, Scrub::Off));

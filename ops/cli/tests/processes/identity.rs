@@ -7,7 +7,7 @@ use cairn_client::Cairn;
 use serde_json::Value;
 
 use crate::support::{Cluster, run, wait_for};
-use crate::{ClusterDir, create_cluster, one_thread, serialize_tests};
+use crate::{ClusterDir, create_cluster, one_thread};
 
 const EXIT_INPUT: i32 = 3;
 
@@ -59,7 +59,6 @@ fn refusal(cluster: &mut Cluster, node: usize) -> String {
 }
 
 fn check_swapped_disks(has_peers: bool) {
-    let _serial = serialize_tests();
     let dirs = [ClusterDir::new(), ClusterDir::new()];
     let [(mut ours, our_id), (mut theirs, their_id)] = [(&dirs[0], "ours"), (&dirs[1], "theirs")].map(|(dir, name)| {
         let mut cluster = create_cluster(&dir.cluster());
@@ -110,7 +109,6 @@ fn node_with_a_member_list_exits_on_disks_of_another_node_or_cluster() {
 
 /// Node 1 runs on the directory of a one-node cluster that has the same name and the same addresses.
 fn check_directory_of_a_namesake(has_peers: bool) {
-    let _serial = serialize_tests();
     let dir = ClusterDir::new();
     let mut cluster = create_cluster(&dir.cluster());
     if has_peers {
@@ -168,7 +166,6 @@ fn node_with_a_member_list_serves_nothing_from_the_directory_of_a_namesake() {
 
 #[test]
 fn wiped_initial_members_bootstrap_a_cluster_that_old_clients_and_offsets_reject() {
-    let _serial = serialize_tests();
     let (dir, runtime) = (ClusterDir::new(), one_thread());
     let mut cluster = create_cluster(&dir.cluster());
     let first_id = start_all(&mut cluster);
@@ -206,7 +203,6 @@ fn wiped_initial_members_bootstrap_a_cluster_that_old_clients_and_offsets_reject
 
 #[test]
 fn restored_node_acknowledges_no_write_until_a_majority_of_its_peers_votes() {
-    let _serial = serialize_tests();
     let dir = ClusterDir::new();
     let mut cluster = create_cluster(&dir.cluster());
     use_peers(&cluster, "orders");
@@ -234,7 +230,6 @@ fn restored_node_acknowledges_no_write_until_a_majority_of_its_peers_votes() {
 
 #[test]
 fn node_with_a_member_list_allows_no_anonymous_access_by_default() {
-    let _serial = serialize_tests();
     let dir = ClusterDir::new();
     let cluster = create_cluster(&dir.cluster());
     let settings = cluster.settings_file(1).display().to_string();

@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::one_address::{Proxied, make_leader};
 use crate::support::import::{Import, stored};
 use crate::support::{Cluster, wait_for};
-use crate::{ClusterDir, create_cluster, serialize_tests};
+use crate::{ClusterDir, create_cluster};
 
 const JOURNALS: u64 = 200;
 const EVENTS: u64 = 12_000;
@@ -73,7 +73,6 @@ fn finish(import: Import) {
 
 #[test]
 fn export_import_and_export_give_the_same_file_when_leaders_are_killed() {
-    let _serial = serialize_tests();
     let (roots, text) = ([ClusterDir::new(), ClusterDir::new()], history());
     let exported = {
         let old = started(&roots[0]);
@@ -102,7 +101,6 @@ fn export_import_and_export_give_the_same_file_when_leaders_are_killed() {
 
 #[test]
 fn killed_import_can_be_repeated_and_keeps_the_order() {
-    let _serial = serialize_tests();
     let (root, text) = (ClusterDir::new(), history());
     let cluster = started(&root);
     for fifths in [1, 2] {
@@ -117,7 +115,6 @@ fn killed_import_can_be_repeated_and_keeps_the_order() {
 
 #[test]
 fn import_through_one_address_keeps_the_order_when_the_leader_is_killed() {
-    let _serial = serialize_tests();
     let (mut proxied, text) = (Proxied::start(3), history());
     let cluster = &mut proxied.cluster;
     make_leader(cluster, 2);

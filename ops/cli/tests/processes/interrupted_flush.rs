@@ -18,7 +18,7 @@ use cairn_storage::{Engine, EntryId, FjallEngine, FjallSettings, MemoryDisk, Mem
 use rustix::process::Signal;
 
 use crate::support::traces_or_skips;
-use crate::{one_thread, serialize_tests};
+use crate::one_thread;
 
 /// Environment variable that gives the child process its directory.
 const FLUSH_IN: &str = "FLUSH_OF_THE_TEST_IN";
@@ -107,7 +107,6 @@ fn flush_killed_at_any_system_call_is_atomic_and_recoverable() {
     if let Some(dir) = std::env::var_os(FLUSH_IN) {
         return drop(advance(fjall(dir.as_ref()), 2));
     }
-    let _serial = serialize_tests();
     if !traces_or_skips() {
         return;
     }

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use crate::backup::text;
 use crate::support::{Cluster, Process, RunResult, cairn, run, wait_for, without_settings};
-use crate::{ClusterDir, create_cluster, serialize_tests};
+use crate::{ClusterDir, create_cluster};
 
 /// The contents of every file under `dir`.
 fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
@@ -45,7 +45,6 @@ fn everything(cluster: &Cluster, node: usize) -> [String; 3] {
 
 #[test]
 fn survivor_of_three_gives_a_working_cluster_with_everything_it_had() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let dir = root.cluster();
     let mut cluster = create_cluster(&dir);
@@ -112,7 +111,6 @@ fn unusable_directories_are_refused_with_the_remedy() {
     fn refused(ended: RunResult, code: i32, text: &str) {
         assert!(ended.code == code && ended.err.contains(text), "{ended:?}");
     }
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let dir = root.cluster();
     let [one, other] = ["one", "other"].map(|name| {

@@ -1,6 +1,5 @@
 //! Fault tests that the simulation cannot run: real processes that are killed, paused and stopped, and real disks that fail or
-//! fill up. They use the simulation's clients and property checks. Timeouts are real, so this is a separate test program that
-//! does not compete with other tests for CPU.
+//! fill up. They use the simulation's clients and property checks.
 //!
 //! A test that lacks a privilege or a tool is skipped and recorded: see [`support::skip`].
 
@@ -34,8 +33,8 @@ mod upgrade;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use cairn_client::{Cairn, NewEvent};
@@ -45,12 +44,6 @@ use support::{Cluster, now, pause, skip, traces_or_skips, wait_for};
 use tempfile::TempDir;
 
 const MIB: u64 = 1024 * 1024;
-
-/// Serializes the tests, because timeouts are real and the machine may be small.
-fn serialize_tests() -> MutexGuard<'static, ()> {
-    static LOCK: Mutex<()> = Mutex::new(());
-    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// A cluster's directory. It is kept, with the logs, if the test fails, because no seed can reproduce the failure.
 struct ClusterDir(Option<TempDir>);
@@ -128,7 +121,6 @@ impl Load {
 
 #[test]
 fn no_acknowledged_write_is_lost_when_nodes_are_killed_or_paused() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = create_cluster(&root.cluster());
     (1..=3).for_each(|node| cluster.start_node(node));
@@ -158,7 +150,6 @@ fn no_acknowledged_write_is_lost_when_nodes_are_killed_or_paused() {
 fn graceful_stop_transfers_leadership_without_client_errors() {
     /// Shorter than an election here (at least 4.5 s), and much longer than the few fsyncs of a transfer on a slow disk.
     const GAP_MAX: Duration = Duration::from_secs(3);
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = create_cluster(&root.cluster());
     start_with(&mut cluster, "[raft]\nelection_timeout_ms_min = 2000\nelection_timeout_ms_max = 2500\n");
@@ -205,7 +196,6 @@ async fn write_until(cairn: Cairn, number: usize, over: Arc<AtomicBool>) -> (u64
 
 #[test]
 fn failed_fsync_stops_the_node_without_losing_acknowledged_writes() {
-    let _serial = serialize_tests();
     if !traces_or_skips() {
         return;
     }
@@ -234,7 +224,6 @@ fn failed_fsync_stops_the_node_without_losing_acknowledged_writes() {
 
 #[test]
 fn full_disks_make_the_cluster_read_only_until_space_is_freed() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = create_cluster(&root.cluster());
     let Some(mounts) = Mounts::over(&cluster.dir, 512 * MIB) else {
@@ -288,7 +277,6 @@ fn demo_rejects_a_small_disk_immediately() {
 
 #[test]
 fn nearly_full_wal_disk_makes_its_node_read_only() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = create_cluster(&root.cluster());
     let small = root.cluster().join("small");
@@ -309,7 +297,6 @@ fn nearly_full_wal_disk_makes_its_node_read_only() {
 /// The reserve is disabled, so that another file can take the last byte and the node's writes fail with ENOSPC.
 #[test]
 fn nodes_exit_on_enospc_and_recover_once_space_is_freed() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = create_cluster(&root.cluster());
     let Some(mounts) = Mounts::over(&cluster.dir, 128 * MIB) else {

@@ -14,7 +14,7 @@ use rustix::process::Signal;
 
 use crate::one_address::make_leader;
 use crate::support::{Cluster, now, read_to_end, wait_for};
-use crate::{ClusterDir, Load, create_cluster, serialize_tests, start_with};
+use crate::{ClusterDir, Load, create_cluster, start_with};
 
 const LOST: &str = "a peer is unreachable";
 const BACK: &str = "a peer is reachable again";
@@ -96,7 +96,6 @@ fn led_by_node_1(root: &ClusterDir) -> Cluster {
 /// With `--nocapture`, prints how long detection took.
 #[test]
 fn killed_follower_and_leader_show_in_logs_and_metrics() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = led_by_node_1(&root);
     wait_for_peer(&cluster, [1, 2], 3, true);
@@ -133,7 +132,6 @@ fn killed_follower_and_leader_show_in_logs_and_metrics() {
 
 #[test]
 fn pauses_and_restarts_under_load_log_no_errors() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = led_by_node_1(&root);
     let load = Load::start(&cluster, 1);
@@ -167,7 +165,6 @@ impl Clock for SkewedClock {
 
 #[test]
 fn skewed_clock_is_reported_and_a_removed_node_leaves_no_series() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = create_cluster(&root.cluster());
     (1..=2).for_each(|node| cluster.start_node(node));

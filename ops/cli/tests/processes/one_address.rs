@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::net::TcpSocket;
 
 use crate::support::{Cluster, Process, read_to_end, wait_for};
-use crate::{ClusterDir, serialize_tests};
+use crate::ClusterDir;
 
 /// The addresses that one node listens on.
 pub struct Listening {
@@ -202,7 +202,6 @@ pub fn use_data_commands(cluster: &Cluster, prefix: &str) {
 
 #[test]
 fn every_command_works_through_the_port_of_a_follower() {
-    let _serial = serialize_tests();
     let mut proxied = Proxied::start(3);
     for leader in [1, 2] {
         make_leader(&proxied.cluster, leader);
@@ -214,7 +213,6 @@ fn every_command_works_through_the_port_of_a_follower() {
 
 #[test]
 fn consumer_works_through_the_port_of_a_follower() {
-    let _serial = serialize_tests();
     let Proxied { cluster, .. } = &Proxied::start(3);
     cluster.run(&["journal", "append", "a", "one"]).ok();
     cluster.run(&["consumer", "create", "g"]).ok();
@@ -228,7 +226,6 @@ fn consumer_works_through_the_port_of_a_follower() {
 
 #[test]
 fn single_node_works_through_a_port_that_it_does_not_advertise() {
-    let _serial = serialize_tests();
     let Proxied { cluster, .. } = &Proxied::start(1);
     use_data_commands(cluster, "alone");
     // Shorter than any timeout of a request to the advertised address.

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use crate::backup::Archive;
 use crate::support::{Cluster, Process, send, wait_for};
-use crate::{ClusterDir, Load, create_cluster, serialize_tests, start_with};
+use crate::{ClusterDir, Load, create_cluster, start_with};
 
 /// Each kind of deleted data has its own marker, which starts with this.
 const MARKER: &str = "ERASE-ME";
@@ -102,7 +102,6 @@ fn assert_erased(cluster: &Cluster, nodes: impl IntoIterator<Item = usize>) {
 
 #[test]
 fn deleted_data_is_in_no_file_after_a_purge_and_the_rest_survives_a_crash() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = started(&root);
     store(&cluster);
@@ -122,7 +121,6 @@ fn deleted_data_is_in_no_file_after_a_purge_and_the_rest_survives_a_crash() {
 
 #[test]
 fn purge_completes_with_a_running_or_stalled_backup_which_stays_restorable() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = started(&root);
     let archive = Archive::in_directory(&cluster.dir.join("archive"));
@@ -152,7 +150,6 @@ fn purge_completes_with_a_running_or_stalled_backup_which_stays_restorable() {
 
 #[test]
 fn repair_survives_a_failover_and_a_restore_and_a_purge_erases_the_original() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = started(&root);
     let archive = Archive::in_directory(&cluster.dir.join("archive"));
@@ -189,7 +186,6 @@ fn repair_survives_a_failover_and_a_restore_and_a_purge_erases_the_original() {
 
 #[test]
 fn clients_are_served_correctly_while_nodes_are_purged_and_killed() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = started(&root);
     let load = Load::start(&cluster, 11);
@@ -208,7 +204,6 @@ fn clients_are_served_correctly_while_nodes_are_purged_and_killed() {
 
 #[test]
 fn unreachable_node_and_quarantined_directory_are_named_and_a_lagging_node_is_purged() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = started(&root);
     store(&cluster);
@@ -241,7 +236,6 @@ fn unreachable_node_and_quarantined_directory_are_named_and_a_lagging_node_is_pu
 
 #[test]
 fn paused_follower_does_not_keep_deleted_data_in_the_log_of_the_others() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let cluster = started(&root);
     cluster.signal(3, Signal::STOP);

@@ -8,7 +8,7 @@ use cairn_bench::KeptPorts;
 use serde_json::{Value, json};
 
 use crate::support::{Cluster, Process, cairn, pause, wait_for};
-use crate::{ClusterDir, serialize_tests};
+use crate::ClusterDir;
 
 /// Machines 1 to 3 on one loopback address, which become nodes 1 to 3.
 pub struct Machines {
@@ -83,7 +83,6 @@ fn of_each_shard(status: &Value, field: &str) -> Vec<Value> {
 
 #[test]
 fn wiped_or_corrupt_node_replaces_the_member_whose_address_leads_to_it_under_any_name() {
-    let _serial = serialize_tests();
     let mut machines = Machines::bootstrapped();
     machines.kill(3);
     machines.start(3, "new-volume", "localhost");
@@ -102,7 +101,6 @@ fn wiped_or_corrupt_node_replaces_the_member_whose_address_leads_to_it_under_any
 
 #[test]
 fn learner_is_dropped_once_a_voter_responds_at_its_address_and_not_while_it_is_only_unreachable() {
-    let _serial = serialize_tests();
     let mut machines = Machines::bootstrapped();
     // Killed once it is admitted to the first shard, and once it is a learner of all.
     for (id, shards) in [(4, 1), (5, 2)] {

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::backup::{Archive, refused, single_node};
 use crate::one_address::{Tail, texts};
 use crate::support::{Cluster, wait_for};
-use crate::{ClusterDir, one_thread, serialize_tests};
+use crate::{ClusterDir, one_thread};
 
 /// The payloads after a stored offset, and the offset of the last. Every other kind of query must judge the offset alike.
 fn query(cluster: &Cluster, offset: &str) -> Result<(Vec<String>, String), Error> {
@@ -40,7 +40,6 @@ fn tail(cluster: &Cluster, shard: &str, after: &str, last: &str) -> (Vec<String>
 
 #[test]
 fn offsets_past_the_restore_point_are_refused_although_the_new_cluster_has_reached_them() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = single_node(&root.cluster());
     let shard = cairn_machine::Slice::of(&cairn_client::PersistenceId::new("account").expect("valid")).shard(2).0.to_string();
@@ -79,7 +78,6 @@ fn offsets_past_the_restore_point_are_refused_although_the_new_cluster_has_reach
 
 #[test]
 fn consumer_group_is_restored_with_its_progress_and_skips_no_new_event() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = single_node(&root.cluster());
     let archive = Archive::in_directory(&cluster.dir.join("archive"));

@@ -12,7 +12,7 @@ use cairn_client::{Builder, Cairn};
 use serde_json::Value;
 
 use crate::support::{Cluster, DEADLINE, cairn, read_to_end, run, wait_for};
-use crate::{ClusterDir, create_cluster, serialize_tests};
+use crate::{ClusterDir, create_cluster};
 
 const NODES: [usize; 3] = [1, 2, 3];
 const OLD_SECRET: &str = "the secret until today";
@@ -82,7 +82,6 @@ fn assert_not_logged(cluster: &Cluster, secrets: &[&str]) {
 
 #[test]
 fn cluster_secret_moves_into_a_file_and_rotates_without_restarts() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut cluster = create_cluster(&root.cluster());
     NODES.into_iter().for_each(|node| start_with(&mut cluster, node, &[("CAIRN_CLUSTER__SECRET", OLD_SECRET.as_ref())]));

@@ -13,7 +13,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use crate::rejoining::Machines;
 use crate::support::import::without_origins;
 use crate::support::{Cluster, Process, RunResult, cairn, wait_for, without_settings};
-use crate::{ClusterDir, Load, serialize_tests};
+use crate::{ClusterDir, Load};
 
 const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/data/sample.jsonl");
 const COUNTER: &str = "written-during-the-upgrade";
@@ -102,7 +102,6 @@ fn roll(cluster: &mut Cluster, build: Build, wait_for_progress: impl Fn()) {
 #[test]
 #[ignore = "needs the released binary: run `just compat`"]
 fn client_history_stays_correct_through_a_rolling_upgrade_and_a_rollback() {
-    let _serial = serialize_tests();
     let dir = ClusterDir::new();
     let mut cluster = released_cluster(&dir.cluster());
     let load = Load::start(&cluster, 7);
@@ -115,7 +114,6 @@ fn client_history_stays_correct_through_a_rolling_upgrade_and_a_rollback() {
 #[test]
 #[ignore = "needs the released binary: run `just compat`"]
 fn released_client_keeps_its_data_and_writes_through_a_rolling_upgrade() {
-    let _serial = serialize_tests();
     let dir = ClusterDir::new();
     let mut cluster = released_cluster(&dir.cluster());
     let endpoints = cluster.endpoints.clone();
@@ -182,7 +180,6 @@ fn append_until(endpoints: &str, acknowledged: &AtomicU64, stop: &AtomicBool) {
 #[test]
 #[ignore = "needs the released binaries: run `just compat`"]
 fn data_directories_of_every_release_open_under_their_cluster_id() {
-    let _serial = serialize_tests();
     for release in releases() {
         let dir = ClusterDir::new();
         let dev = Cluster::dev_with(without_settings(&release), &dir.cluster(), &["--shards", "2"]);
@@ -215,7 +212,6 @@ fn data_directories_of_every_release_open_under_their_cluster_id() {
 #[test]
 #[ignore = "needs the released binary: run `just compat`"]
 fn archive_of_the_released_agent_is_continued_and_restored() {
-    let _serial = serialize_tests();
     let dir = ClusterDir::new();
     let mut cluster = released_cluster(&dir.cluster());
     let [archive, restored] = ["archive", "restored"].map(|name| cluster.dir.join(name).display().to_string());
@@ -244,7 +240,6 @@ fn joining_node(cluster: &Cluster, node: usize, build: Build) -> (String, Proces
 #[test]
 #[ignore = "needs the released binary: run `just compat`"]
 fn released_nodes_add_a_node_of_this_build() {
-    let _serial = serialize_tests();
     let dir = ClusterDir::new();
     let cluster = released_cluster(&dir.cluster());
     let (peer, _joining) = joining_node(&cluster, 4, Build::Current);
@@ -256,7 +251,6 @@ fn released_nodes_add_a_node_of_this_build() {
 #[test]
 #[ignore = "needs the released binary: run `just compat`"]
 fn upgraded_cluster_keeps_two_shards_when_it_adds_a_node_and_replaces_one() {
-    let _serial = serialize_tests();
     let dir = ClusterDir::new();
     let mut cluster = released_cluster(&dir.cluster());
     Build::Released.run(&cluster.endpoints, &["journal", "import", SAMPLE]).ok();
@@ -279,7 +273,6 @@ fn upgraded_cluster_keeps_two_shards_when_it_adds_a_node_and_replaces_one() {
 #[test]
 #[ignore = "needs the released binary: run `just compat`"]
 fn nodes_roll_back_in_place_and_by_replacement_until_the_upgrade_is_finished() {
-    let _serial = serialize_tests();
     let dir = ClusterDir::new();
     let mut cluster = released_cluster(&dir.cluster());
     let run = |cluster: &Cluster, line: &str| cluster.run(&Vec::from_iter(line.split(' ')));
@@ -339,7 +332,6 @@ fn nodes_roll_back_in_place_and_by_replacement_until_the_upgrade_is_finished() {
 #[test]
 #[ignore = "needs the released binary: run `just compat`"]
 fn node_that_replaces_itself_does_not_end_the_rollback() {
-    let _serial = serialize_tests();
     let mut machines = Machines::bootstrapped_with(|| Build::Released.command());
     let restart = |machines: &mut Machines, machine: usize, dir: &str, build: Build, voters: [u64; 3]| {
         machines.kill(machine);

@@ -5,14 +5,13 @@ use std::net::TcpListener;
 use std::process::Command;
 
 use crate::support::{Cluster, Process, RunResult, cairn, skip, wait_for, without_settings};
-use crate::{ClusterDir, serialize_tests};
+use crate::ClusterDir;
 
 #[test]
 fn systemd_restarts_a_node_after_an_error_that_can_pass() {
     let unit = include_str!("../../../../deploy/cairn.service");
     let option = |name: &str| unit.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default();
     assert_eq!([option("Restart"), option("StartLimitIntervalSec")], ["on-failure", "0"]);
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let endpoints = Cluster::create(&root.cluster(), &["--nodes", "1"]);
     let mut cluster = Cluster::not_started(&root.cluster(), &endpoints, 1);
@@ -41,7 +40,6 @@ fn systemd_restarts_a_node_after_an_error_that_can_pass() {
 #[test]
 fn ports_listen_on_ipv6_only_if_the_advertised_name_resolves_to_it() {
     const SETUP: &str = "ip link set lo up && ip -6 address show lo | grep -q ::1 && mount --bind hosts /etc/hosts";
-    let _serial = serialize_tests();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let set_hosts = |text: &str| fs::write(dir.path().join("hosts"), text).expect("the directory is writable");
     let isolated = |then: &str| {

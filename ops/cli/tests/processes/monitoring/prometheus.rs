@@ -11,7 +11,7 @@ use super::{metrics, scrape};
 use crate::backup::Archive;
 use crate::one_address::make_leader;
 use crate::support::{RunResult, cairn, wait_for};
-use crate::{ClusterDir, create_cluster, serialize_tests};
+use crate::{ClusterDir, create_cluster};
 
 /// Labels that Prometheus adds to every series.
 const TARGET_LABELS: [&str; 2] = ["job", "instance"];
@@ -126,7 +126,6 @@ fn unknown_names(query: &Query, served: &BTreeMap<&str, BTreeSet<&str>>) -> Vec<
 
 #[test]
 fn dashboard_and_alerts_name_only_served_metrics_and_labels() {
-    let _serial = serialize_tests();
     let output = real_output(&ClusterDir::new()).concat();
     let served = served(&output);
     for queries in [alert_queries(), dashboard_queries()] {
@@ -143,7 +142,6 @@ fn dashboard_and_alerts_name_only_served_metrics_and_labels() {
 #[test]
 #[ignore = "needs promtool: run `just promtool`"]
 fn promtool_accepts_the_rules_the_dashboard_and_the_metrics() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let promtool = |command: &mut Command| RunResult::from(command.output().expect("promtool is installed")).ok();
     promtool(Command::new("promtool").args(["check", "rules"]).arg(deployed("alerts.yml")));

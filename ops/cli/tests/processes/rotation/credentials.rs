@@ -11,7 +11,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::{Application, NODES, OLD_SECRET, assert_not_logged, builder, connect_http, replace, start_with, wait_for_invalid};
 use crate::support::{Cluster, RunResult, run, wait_for};
-use crate::{ClusterDir, create_cluster, serialize_tests};
+use crate::{ClusterDir, create_cluster};
 
 /// A cluster whose nodes and clients share one directory of credentials.
 struct Site {
@@ -121,7 +121,6 @@ fn assert_refused(result: impl Fn() -> RunResult) {
 
 #[test]
 fn running_cluster_is_secured_and_its_certificates_and_tokens_rotate() {
-    let _serial = serialize_tests();
     let root = ClusterDir::new();
     let mut site = Site { cluster: create_cluster(&root.cluster()) };
     NODES.into_iter().for_each(|node| start_with(&mut site.cluster, node, &[("CAIRN_CLUSTER__SECRET", OLD_SECRET.as_ref())]));
