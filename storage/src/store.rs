@@ -283,6 +283,13 @@ impl ShardStore {
         self.inner.settings.state_machine.version()
     }
 
+    /// Two numbers that change whenever events are deleted. They are local to this replica and this run.
+    #[must_use]
+    pub fn deletions(&self) -> (u64, u64) {
+        let state = self.inner.state();
+        (state.generation, state.deletions)
+    }
+
     /// A record, as of the applied state.
     #[must_use]
     pub fn record(&self, key: &PersistenceId) -> Option<Bytes> {

@@ -85,6 +85,7 @@ impl Command {
             Self::Write(Write { marks: Some(marks), .. }) if !marks.skipped_events.is_empty() => 3,
             Self::Write(write) if write.is_import() && self.encoded_len() > VERSION_2_IMPORT_BYTES_MAX => 3,
             Self::Write(write) if write.is_import() => 2,
+            Self::PutRecord(PutRecord { kept: Some(_), .. }) => 3,
             Self::PutRecord(_) | Self::Audit(_) => 2,
             Self::Revise(revise) => revise.revision.version(),
             Self::DeleteTo(DeleteTo { revisions_read: Some(_), .. }) => 3,
@@ -123,7 +124,7 @@ impl Command {
             Self::DeleteTo(delete) => check_range(delete.to),
             Self::SnapshotChunk(chunk) => chunk.check(),
             Self::SaveSnapshot(save) => save.check(),
-            Self::PutRecord(put) => check_size("bytes of a record", put.value.as_ref().map_or(0, Bytes::len), RECORD_BYTES_MAX),
+            Self::PutRecord(put) => check_size("bytes of a record", put.len(), RECORD_BYTES_MAX),
             Self::Revise(revise) => revise.check(),
             Self::Audit(audit) => audit.entry.check(),
             Self::DeleteSnapshot(delete) => check_range(delete.sequence_number),
@@ -376,13 +377,35 @@ pub struct PutRecord {
     pub replaces: Option<[u8; 16]>,
     /// `None` deletes the record.
     pub value: Option<Bytes>,
+    /// How many bytes stay at the start and at the end of the old value. `value` goes between them. Needs state machine version 3.
+    pub kept: Option<[u16; 2]>,
 }
 
 impl PutRecord {
     /// The command that replaces `old` by `value`.
     #[must_use]
     pub fn new(key: PersistenceId, old: Option<&Bytes>, value: Option<Bytes>) -> Self {
-        Self { key, replaces: old.map(record_digest), value }
+        Self { key, replaces: old.map(record_digest), value, kept: None }
+    }
+
+    /// Like [`Self::new`], with only the part that differs. Its repetition is refused, because the record has changed by then.
+    #[must_use]
+    pub fn of_difference(key: PersistenceId, old: &Bytes, new: &Bytes) -> Self {
+        let same = |(old, new): &(&u8, &u8)| old == new;
+        let start = old.iter().zip(new).take(RECORD_BYTES_MAX).take_while(same).count();
+        let end = old[start..].iter().rev().zip(new[start..].iter().rev()).take(RECORD_BYTES_MAX).take_while(same).count();
+        Self { kept: Some([start as u16, end as u16]), ..Self::new(key, Some(old), Some(new.slice(start..new.len() - end))) }
+    }
+
+    /// The value that replaces `old`.
+    pub(crate) fn applied_to(&self, old: &[u8]) -> Option<Bytes> {
+        let (value, Some(kept)) = (self.value.as_ref()?, self.kept) else { return self.value.clone() };
+        let [start, end] = kept.map(|bytes| usize::from(bytes).min(old.len()));
+        Some([&old[..start], value, &old[old.len() - end..]].concat().into())
+    }
+
+    fn len(&self) -> usize {
+        self.value.as_ref().map_or(0, Bytes::len) + self.kept.into_iter().flatten().map(usize::from).sum::<usize>()
     }
 }
 

@@ -60,6 +60,8 @@ pub(crate) struct State {
     pub(crate) flushed: Option<EntryId>,
     /// The times of the active memtable's first deletion and of the last entry applied since.
     removals: Option<(Instant, Instant)>,
+    /// See [`ShardStore::deletions`](super::ShardStore::deletions).
+    pub(crate) deletions: u64,
 }
 
 impl State {
@@ -82,6 +84,7 @@ impl State {
             meta,
             flushed,
             removals: None,
+            deletions: 0,
         }
     }
 

@@ -44,6 +44,8 @@ const WRITE_WITH_SKIP: u8 = 13;
 const FINISH_UPGRADE: u8 = 14;
 /// A deletion, followed by the revision count that its sender read. Since version 3.
 const DELETE_TO_WITH_REVISIONS: u8 = 15;
+/// A record's command, followed by the bytes that it keeps. Since version 3.
+const PUT_RECORD_PART: u8 = 16;
 /// The kind and the fields of a write, followed by its source offsets. Since version 3.
 const SOURCED_WRITE: u8 = 20;
 /// Since version 3.
@@ -129,7 +131,8 @@ fn kind(command: &Command) -> u8 {
         Command::SaveSnapshot(_) => SAVE_SNAPSHOT,
         Command::DeleteSnapshot(_) => DELETE_SNAPSHOT,
         Command::DeleteSnapshots(_) => DELETE_SNAPSHOTS,
-        Command::PutRecord(_) => PUT_RECORD,
+        Command::PutRecord(PutRecord { kept: None, .. }) => PUT_RECORD,
+        Command::PutRecord(_) => PUT_RECORD_PART,
         Command::Revise(_) => REVISE,
         Command::Audit(_) => AUDIT,
         Command::FinishUpgrade(_) => FINISH_UPGRADE,
@@ -178,6 +181,7 @@ fn put_command(sink: &mut impl Sink, command: &Command) {
             bytes_field(sink, put.key.as_bytes());
             option(sink, put.replaces, |sink, digest| sink.put(&digest));
             option(sink, put.value.as_deref(), bytes_field);
+            put.kept.into_iter().flatten().for_each(|bytes| sink.put(&bytes.to_le_bytes()));
         }
         Command::Revise(revise) => put_revise(sink, revise),
         Command::Audit(audit) => {
@@ -250,10 +254,11 @@ fn command(reader: &mut Reader<'_>, kind: u8) -> Result<Command, DecodeError> {
         }),
         ABORT_UPLOAD => Command::AbortUpload(AbortUpload { persistence_id: reader.persistence_id()?, save_id: save_id(reader)? }),
         SAVE_SNAPSHOT => Command::SaveSnapshot(Box::new(save(reader)?)),
-        PUT_RECORD => Command::PutRecord(PutRecord {
+        PUT_RECORD | PUT_RECORD_PART => Command::PutRecord(PutRecord {
             key: reader.persistence_id()?,
             replaces: reader.option(Reader::fixed)?,
             value: reader.option(Reader::bytes)?,
+            kept: if kind == PUT_RECORD { None } else { Some([reader.fixed()?, reader.fixed()?].map(u16::from_le_bytes)) },
         }),
         REVISE => Command::Revise(Box::new(revise(reader)?)),
         AUDIT => Command::Audit(Audit { key: reader.persistence_id()?, entry: audit_entry(reader)? }),

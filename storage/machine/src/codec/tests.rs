@@ -150,8 +150,8 @@ fn command() -> impl Strategy<Value = Command> {
             Command::DeleteSnapshots(DeleteSnapshots { persistence_id, criteria, saves_read, writer, epoch })
         });
     let save = save_snapshot().prop_map(|save| Command::SaveSnapshot(Box::new(save)));
-    let record = (persistence_id(), any::<Option<[u8; 16]>>(), option::of(bytes()))
-        .prop_map(|(key, replaces, value)| Command::PutRecord(PutRecord { key, replaces, value }));
+    let record = (persistence_id(), any::<Option<[u8; 16]>>(), option::of(bytes()), any::<Option<[u16; 2]>>())
+        .prop_map(|(key, replaces, value, kept)| Command::PutRecord(PutRecord { key, replaces, value, kept }));
     let range = || (sequence_number(), sequence_number(), any::<bool>());
     let revision = prop_oneof![
         repair().prop_map(Revision::Repair),

@@ -9,7 +9,7 @@ use crate::reply::{RecordReply, Reply};
 pub(super) fn decide(shard: &ShardState, put: &PutRecord) -> Decision {
     let stored = shard.records.get(&put.key);
     // A retry, or a change that has the same effect.
-    if stored == put.value.as_ref() {
+    if put.kept.is_none() && stored == put.value.as_ref() {
         return unchanged(Reply::Record(RecordReply::Stored));
     }
     if stored.map(record_digest) != put.replaces {
@@ -18,7 +18,7 @@ pub(super) fn decide(shard: &ShardState, put: &PutRecord) -> Decision {
     if stored.is_none() && shard.records.len() >= RECORDS_MAX {
         return unchanged(Reply::Record(RecordReply::Full));
     }
-    let change = Change::PutRecord { key: put.key.clone(), value: put.value.clone() };
+    let change = Change::PutRecord { key: put.key.clone(), value: put.applied_to(stored.map_or(&[], |stored| stored)) };
     Decision { reply: Reply::Record(RecordReply::Stored), changes: vec![change] }
 }
 
@@ -53,6 +53,20 @@ mod tests {
             assert_eq!(shard.records.values().next(), stored.map(Bytes::from).as_ref());
         }
         assert_eq!(shard, ShardState::default(), "no position or journal is used");
+    }
+
+    #[test]
+    fn difference_gives_the_new_value_once() {
+        let (key, values) =
+            (PersistenceId::new("key").expect("is valid"), ["a", "aa", "aba", "abba", "b", "abc", ""].map(Bytes::from));
+        for (old, new) in values.iter().flat_map(|old| values.iter().map(move |new| (old, new))).filter(|(old, new)| old != new) {
+            let mut shard = ShardState { records: [(key.clone(), old.clone())].into(), ..ShardState::default() };
+            let put = PutRecord::of_difference(key.clone(), old, new);
+            decide(&shard, &put).changes.iter().for_each(|change| shard.apply(change));
+            assert_eq!(shard.records[&key], new, "from {old:?}");
+            assert_eq!(decide(&shard, &put), unchanged(Reply::Record(RecordReply::Changed)));
+        }
+        assert_eq!(PutRecord::of_difference(key, &"a1bc".into(), &"a22bc".into()).value, Some("22".into()));
     }
 
     #[test]

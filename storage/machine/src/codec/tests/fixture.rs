@@ -319,6 +319,13 @@ fn encoding_of_source_offsets_is_unchanged() {
 }
 
 #[test]
+fn version_3_encoding_of_a_changed_record_is_unchanged() {
+    let put = PutRecord::of_difference(name("group"), &"the old value".into(), &"the newer value".into());
+    let batch = Batch { moment: Timestamp(7), commands: vec![Command::PutRecord(put)] };
+    check("format-v3/put-record-part", &batch, &batch.encode(), Batch::decode);
+}
+
+#[test]
 fn version_3_encoding_of_deletions_and_upgrades_is_unchanged() {
     let (from, to) = (SequenceNumber(1), SequenceNumber(300));
     let audit = AuditEntry { time: Timestamp(7), bytes: Bytes::from_static(b"entry") };
