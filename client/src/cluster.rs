@@ -198,11 +198,12 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// - [`Error::Unsafe`] if a member runs an older release.
+    /// - [`Error::Unsafe`] if a member runs an older release, or a principal would lose a consumer group for lack of the grant
+    ///   `consume` and `revoke_groups` is false.
     /// - [`Error::Unavailable`] if a member is down.
-    pub async fn finish_upgrade(&self) -> Result<Vec<String>, Error> {
+    pub async fn finish_upgrade(&self, revoke_groups: bool) -> Result<Vec<String>, Error> {
         let attempt = |node: Arc<Node>| async move {
-            match node.cluster().finish_upgrade(node.unary_request(FinishUpgradeRequest {})).await {
+            match node.cluster().finish_upgrade(node.unary_request(FinishUpgradeRequest { revoke_groups })).await {
                 Ok(finished) => Ok(finished.into_inner().steps),
                 Err(status) => Err(classify_new_call(&node, status, "`finish-upgrade`").await),
             }

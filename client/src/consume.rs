@@ -11,13 +11,14 @@ use std::task::{Context, Poll, ready};
 use cairn_api::v1::consume_request::Join;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream, StreamExt};
+use tokio::sync::watch;
 
 use crate::client::Client;
 use crate::error::Error;
 use crate::group::optional;
 use crate::stream::resumable::run_in_task;
-pub use batch::{Batch, ConsumedJournal};
-use membership::{Ended, Membership};
+pub use batch::{Batch, ConsumedJournal, EventKey};
+use membership::{Ended, Membership, Paused};
 
 /// A builder for a member of a consumer group. Returned by [`Cairn::consume`](crate::Cairn::consume).
 #[derive(Clone, Debug)]
@@ -35,7 +36,8 @@ impl ConsumeRequest {
         Self { client, group, member: String::new(), batch_events_max: None, window: None }
     }
 
-    /// Sets a label for operators, such as the host name. It has at most 128 bytes, and need not be unique.
+    /// Sets a label, such as the host name. It has at most 128 bytes, and need not be unique. The group shows it to operators, and
+    /// recognizes the member by it when it joins again.
     pub fn member(mut self, name: impl Into<String>) -> Self {
         self.member = name.into();
         self
@@ -59,15 +61,16 @@ impl ConsumeRequest {
     /// # Errors
     ///
     /// - [`Error::NotFound`] if the group does not exist.
-    /// - [`Error::Denied`] if the caller may not read the group's name or its events.
+    /// - [`Error::Denied`] if the caller may not consume the group, or read its events.
     /// - [`Error::Invalid`] if a setting is out of range, or the cluster has no consumer groups.
     /// - [`Error::Unavailable`] if the group cannot be joined before the deadline.
     pub async fn start(self) -> Result<Consumer, Error> {
         let batch_events_max = optional("batch_events_max: must be above zero", self.batch_events_max)?;
         let window = optional("window: must be above zero", self.window)?;
         let join = Join { group: self.group, member: self.member, batch_events_max, window };
-        let membership = Membership::join(self.client.clone(), join.clone(), None).await?;
-        Ok(Consumer { client: self.client, join, state: State::Joined(membership) })
+        let paused = watch::Sender::new(None);
+        let membership = Membership::join(self.client.clone(), join.clone(), paused.clone(), None).await?;
+        Ok(Consumer { client: self.client, join, paused, state: State::Joined(membership) })
     }
 }
 
@@ -89,6 +92,7 @@ impl ConsumeRequest {
 pub struct Consumer {
     client: Client,
     join: Join,
+    paused: Paused,
     state: State,
 }
 
@@ -108,6 +112,12 @@ impl Consumer {
         StreamExt::next(self).await.transpose()
     }
 
+    /// Why the group is paused and how to resume it, or `None` while it is not. A pause is also logged as a warning.
+    #[must_use]
+    pub fn paused(&self) -> watch::Receiver<Option<String>> {
+        self.paused.subscribe()
+    }
+
     /// Leaves the group, and waits until the cluster has processed every answer so far. Answer the batches that you hold first: the
     /// others go to the remaining members.
     ///
@@ -123,7 +133,7 @@ impl Consumer {
     }
 
     fn joining(&self, after: Option<Ended>) -> State {
-        State::Joining(run_in_task(Membership::join(self.client.clone(), self.join.clone(), after)).boxed())
+        State::Joining(run_in_task(Membership::join(self.client.clone(), self.join.clone(), self.paused.clone(), after)).boxed())
     }
 }
 

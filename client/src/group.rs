@@ -40,7 +40,7 @@ impl From<GroupStart> for v1::GroupStart {
     }
 }
 
-/// A consumer group to [create](Group::create). The default has all events, from the beginning. The settings cannot be changed later.
+/// A consumer group to [create](Group::create). The default has all events, from the beginning. The filter cannot be changed later.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewGroup {
     /// Only the events with this tag.
@@ -51,7 +51,7 @@ pub struct NewGroup {
     pub start: GroupStart,
     /// A member that leaves its oldest batch unanswered for this long loses its batches. From 100 ms to one day; the default is 30 s.
     pub ack_timeout: Option<Duration>,
-    /// How often one atomic write fails alone, while other batches succeed, before its id is parked. Up to 1,000; the default is 5.
+    /// How often one atomic write fails alone, on a member that handles others, before its id is parked. Up to 1,000; the default is 5.
     pub attempts_max: Option<u32>,
     /// The group stops instead of parking more ids than this. Up to 1,000; the default is 100.
     pub parked_max: Option<u32>,
@@ -112,7 +112,7 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// [`Error::NotFound`] also if the caller may not read the group's name.
+    /// [`Error::NotFound`] also if the caller may neither consume the group nor read its name.
     pub async fn describe(&self) -> Result<v1::ConsumerGroup, Error> {
         let name = optional("group: the name must not be empty", Some(self.name.clone()))?;
         list(&self.client, name).await?.pop().ok_or_else(Error::unexpected_response)
@@ -191,6 +191,43 @@ impl Group {
         }
     }
 
+    /// Delivers one id's events again, starting with the atomic write that has the event `from`. The members join again by
+    /// themselves.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NotFound`] if the id has no such event or later one, and [`Error::Invalid`] if it is outside the group's prefix.
+    pub async fn redeliver(&self, persistence_id: impl Into<String>, from: SequenceNumber) -> Result<(), Error> {
+        let persistence_id = parse_persistence_id(persistence_id)?.as_str().to_owned();
+        let request = v1::RedeliverRequest { group: self.name.clone(), persistence_id, from: from.to_wire() };
+        let send = |mut groups: Stub, request| async move { groups.redeliver(request).await };
+        call(&self.client, Effect::Command, &mut false, request, send).await.map(drop)
+    }
+
+    /// Stops the delivery of further batches. The members stay connected, and can answer those that they have.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Unsafe`] until the upgrade to release 0.4.0 is finished.
+    pub async fn pause(&self) -> Result<(), Error> {
+        self.set_paused(true).await
+    }
+
+    /// Ends a pause, whether an operator or a restore began it.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Unknown`] if the group may have been resumed.
+    pub async fn resume(&self) -> Result<(), Error> {
+        self.set_paused(false).await
+    }
+
+    async fn set_paused(&self, paused: bool) -> Result<(), Error> {
+        let request = v1::SetPausedRequest { group: self.name.clone(), paused };
+        let send = |mut groups: Stub, request| async move { groups.set_paused(request).await };
+        call(&self.client, Effect::Command, &mut false, request, send).await.map(drop)
+    }
+
     /// Deletes the group with its progress. The streams of its members end with [`Error::NotFound`]. No event is deleted.
     ///
     /// # Errors
@@ -242,5 +279,5 @@ async fn call<M: Clone, Reply, Sent: Future<Output = Result<Response<Reply>, Sta
 
 /// Classifies the failure of a call on a group.
 pub(crate) async fn classify(node: &Node, status: Status) -> Failed {
-    classify_new_call(node, status, "consumer groups").await
+    classify_new_call(node, status, "support for this call on consumer groups").await
 }

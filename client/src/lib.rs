@@ -69,7 +69,7 @@ pub use cairn_machine::{
     StoredEvent, Timestamp, TooMany, WriteOutcome, WriteReply, WriterEpoch, WriterId,
 };
 pub use cluster::Cluster;
-pub use consume::{Batch, ConsumeRequest, ConsumedJournal, Consumer};
+pub use consume::{Batch, ConsumeRequest, ConsumedJournal, Consumer, EventKey};
 pub use error::Error;
 pub use follow::{Follow, FollowShard, FollowShardRequest, InShard, ShardEvent};
 pub use group::{Group, GroupStart, NewGroup};

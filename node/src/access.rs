@@ -19,7 +19,8 @@ mod prefixes;
 mod recheck;
 mod rules;
 
-pub(crate) use caller::{Caller, Grants, HIDDEN_ID, Visible};
+pub(crate) use cairn_api::group::HIDDEN_ID;
+pub(crate) use caller::{Caller, Grants, Visible};
 pub use console_key::CONSOLE_KEY_FILE;
 pub(crate) use console_key::ConsoleKey;
 pub(crate) use gate::{Gate, check_file, is_open_to_anyone};

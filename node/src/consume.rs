@@ -10,10 +10,15 @@ mod coordinator;
 mod dispatcher;
 pub(crate) mod error_texts;
 pub(crate) mod groups;
+mod lineage;
 mod member;
 mod reader;
 mod record;
 mod supervisor;
 pub(crate) mod unacknowledged;
+pub(crate) mod undeleted;
 
+pub(crate) use lineage::restored_cluster_id;
+pub(crate) use record::all as records;
+pub(crate) use record::is_deleted;
 pub(crate) use supervisor::supervise;

@@ -4,6 +4,7 @@ pub(crate) mod admission;
 pub(crate) mod decode_permits;
 pub(crate) mod descriptors;
 pub(crate) mod disk_space;
+pub(crate) mod group_memory;
 pub(crate) mod memory;
 pub(crate) mod pipeline_window;
 pub(crate) mod read_budget;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use crate::settings::{LimitSettings, Settings};
 use crate::telemetry::metrics::Metrics;
 use admission::{Admission, InFlight};
+use group_memory::GroupMemory;
 use memory::Budget;
 use pipeline_window::Pipelined;
 use read_budget::ReadBudgets;
@@ -26,6 +28,7 @@ const BASES_MAX: usize = 8;
 pub(crate) struct Limits {
     pub admission: Arc<Admission>,
     pub memory: Arc<Budget>,
+    pub group_memory: GroupMemory,
     pub pipelined: Arc<Pipelined>,
     pub read_budgets: ReadBudgets,
     pub replays: PermitPool,
@@ -40,11 +43,16 @@ pub(crate) struct Limits {
 }
 
 impl Limits {
-    pub(crate) fn new(Settings { limits, memory, .. }: &Settings, metrics: &Metrics) -> Self {
+    pub(crate) fn new(Settings { limits, memory, cluster, .. }: &Settings, metrics: &Metrics) -> Self {
         let command_bytes_max = limits.in_flight_bytes_max.min(Budget::command_bytes(memory.buffer_bytes_max));
         Self {
             admission: Admission::new(limits.in_flight_commands_max, command_bytes_max),
             memory: Budget::new(memory.buffer_bytes_max, metrics),
+            group_memory: GroupMemory::new(
+                memory.consumer_bytes_max,
+                cluster.shard_count(),
+                metrics.consumer_buffer_bytes.clone(),
+            ),
             pipelined: Arc::default(),
             read_budgets: ReadBudgets::new(),
             replays: PermitPool::new(limits.replays_max),

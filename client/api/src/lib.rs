@@ -18,8 +18,10 @@
 //! - [`wire::bounded_codec`] is the codec for all service messages. It has a hand-written fast path for pipelined writes and
 //!   their responses, based on [`wire::field_numbers`].
 
+pub mod command_line;
 pub mod event;
 pub mod failure;
+pub mod group;
 pub mod input;
 pub mod journal;
 mod net;

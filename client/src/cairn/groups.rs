@@ -40,7 +40,7 @@ impl Cairn {
         Group::new(self.client.clone(), name.into())
     }
 
-    /// Describes the consumer groups whose names the caller may read, in the order of their names.
+    /// Describes the consumer groups that the caller may consume or whose names it may read, in the order of their names.
     ///
     /// # Errors
     ///

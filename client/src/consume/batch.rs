@@ -7,7 +7,7 @@ use std::fmt::Display;
 use cairn_api::event::persistence_id;
 use cairn_api::v1;
 use cairn_api::v1::consume_request::{Fail, Kind};
-use cairn_machine::{Invalid, PersistenceId, StoredEvent};
+use cairn_machine::{Invalid, PersistenceId, Position, StoredEvent};
 use futures::channel::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
@@ -22,6 +22,26 @@ pub struct ConsumedJournal {
     pub persistence_id: PersistenceId,
     /// The events, in order.
     pub events: Vec<StoredEvent>,
+    /// One for each event, or none if all are 0.
+    generations: Vec<i64>,
+}
+
+/// Identifies an event among those of its persistence id. It rises within the id, and is the same in every delivery. Unlike a
+/// sequence number, it is never used for another event, even after a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct EventKey {
+    /// 0 until the cluster is restored. Each restore draws a higher one for the events that are written after it.
+    pub generation: i64,
+    /// The event's position in its shard.
+    pub position: Position,
+}
+
+impl ConsumedJournal {
+    /// Returns every event with its key.
+    pub fn keyed_events(&self) -> impl Iterator<Item = (EventKey, &StoredEvent)> {
+        let generations = self.generations.iter().copied().chain(std::iter::repeat(0));
+        generations.zip(&self.events).map(|(generation, stored)| (EventKey { generation, position: stored.position }, stored))
+    }
 }
 
 /// An item of a [`Consumer`](crate::Consumer). Process its events, then call [`ack`](Self::ack) or [`fail`](Self::fail). A batch that
@@ -32,7 +52,7 @@ pub struct Batch {
     /// The events, by persistence id.
     pub journals: Vec<ConsumedJournal>,
     /// The assignment epoch. It rises whenever ids move between members, so a destination can refuse the write of a member that has
-    /// stalled and lost its ids. A restore can lower it.
+    /// stalled and lost its ids. It never falls.
     pub epoch: u64,
     #[debug(skip)]
     answer: Answer,
@@ -42,7 +62,7 @@ impl Batch {
     pub(super) fn read(message: v1::ConsumeResponse, link: &Link) -> Result<Self, Invalid> {
         let journal = |wire: v1::ConsumedJournal| {
             let events = wire.events.into_iter().map(TryInto::try_into).collect::<Result<_, Invalid>>()?;
-            Ok(ConsumedJournal { persistence_id: persistence_id(wire.persistence_id)?, events })
+            Ok(ConsumedJournal { persistence_id: persistence_id(wire.persistence_id)?, events, generations: wire.generations })
         };
         let journals = message.journals.into_iter().map(journal).collect::<Result<_, Invalid>>()?;
         Ok(Self { journals, epoch: message.epoch, answer: Answer { batch_id: message.batch_id, link: link.clone(), kind: None } })
@@ -59,7 +79,7 @@ impl Batch {
     }
 
     /// Reports that the batch could not be processed. Its events are delivered again in smaller batches, and an id whose event keeps
-    /// failing while others succeed is parked. Operators see the first 200 bytes of `error`.
+    /// failing on a member that handles others is parked. Operators see the first 200 bytes of `error`.
     pub fn fail(mut self, error: impl Display) {
         self.answer.kind = Some(self.answer.failure(&error.to_string()));
     }

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use cairn_api::v1;
 use cairn_api::v1::consume_request::{Join, Kind};
 use futures::FutureExt;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Streaming;
@@ -25,6 +25,9 @@ use crate::transport::attempt::Failed;
 use crate::transport::node_channels::Node;
 
 const LEFT: &str = "the member has left the group";
+
+/// What the last heartbeat said about a pause.
+pub(super) type Paused = watch::Sender<Option<String>>;
 
 /// How a stream has ended.
 pub(super) enum Ended {
@@ -53,7 +56,7 @@ pub(super) struct Membership {
 
 impl Membership {
     /// Joins on any node, unless the end of the previous stream is final.
-    pub(super) async fn join(client: Client, join: Join, previous: Option<Ended>) -> Result<Self, Error> {
+    pub(super) async fn join(client: Client, join: Join, paused: Paused, previous: Option<Ended>) -> Result<Self, Error> {
         let (router, deadline) = (client.router(), client.deadline());
         let failed = match previous {
             None => None,
@@ -65,10 +68,12 @@ impl Membership {
             tracing::debug!(group = join.group, reason = failed.message(), "the stream of a consumer has ended");
             router.backoff_or_fail(&failed, Effect::Read, &mut false, &mut None, deadline).await?;
         }
-        router.call(&Target::Any, Effect::Read, deadline, |node| Self::open(client.clone(), node, join.clone())).await
+        router
+            .call(&Target::Any, Effect::Read, deadline, |node| Self::open(client.clone(), node, join.clone(), paused.clone()))
+            .await
     }
 
-    async fn open(client: Client, node: Arc<Node>, join: Join) -> Result<Self, Failed> {
+    async fn open(client: Client, node: Arc<Node>, join: Join, paused: Paused) -> Result<Self, Failed> {
         let (sender, requests) = futures::channel::mpsc::unbounded();
         let link = Link::new(sender);
         link.send(Kind::Join(join));
@@ -78,12 +83,12 @@ impl Membership {
             Err(status) => return Err(classify(&node, status).await),
         };
         // A heartbeat confirms the join.
-        messages.message().await?.ok_or_else(|| Failed::Lost(Ended::Closed.reason()))?;
+        note_heartbeat(&paused, messages.message().await?.ok_or_else(|| Failed::Lost(Ended::Closed.reason()))?);
         let (received, batches) = mpsc::unbounded_channel();
         let (address, answers) = (node.address().to_owned(), link.clone());
         let reader = tokio::spawn(async move {
             let _permit = permit;
-            let ended = read(messages, &address, &answers, &received).await;
+            let ended = read(messages, &address, &answers, &received, &paused).await;
             answers.close(&ended.reason());
             if let Ended::Failed(failed) = &ended {
                 client.router().note(&Target::Any, &address, failed);
@@ -125,15 +130,24 @@ impl Drop for Membership {
     }
 }
 
+fn note_heartbeat(paused: &Paused, heartbeat: v1::ConsumeResponse) {
+    let reason = Some(heartbeat.paused).filter(|reason| !reason.is_empty());
+    if *paused.borrow() != reason {
+        reason.iter().for_each(|reason| tracing::warn!(reason, "a consumer group is paused"));
+        paused.send_replace(reason);
+    }
+}
+
 async fn read(
     mut messages: Streaming<v1::ConsumeResponse>,
     address: &str,
     link: &Link,
     batches: &mpsc::UnboundedSender<Batch>,
+    paused: &Paused,
 ) -> Ended {
     loop {
         match next_with_idle_timeout(&mut messages, address, FOLLOW_IDLE_TIMEOUT).await {
-            Ok(Some(Ok(heartbeat))) if heartbeat.batch_id == 0 => {}
+            Ok(Some(Ok(heartbeat))) if heartbeat.batch_id == 0 => note_heartbeat(paused, heartbeat),
             Ok(Some(Ok(message))) => match Batch::read(message, link) {
                 Ok(batch) => drop(batches.send(batch)),
                 Err(invalid) => return Ended::Unreadable(Error::unreadable(invalid)),

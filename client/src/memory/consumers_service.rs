@@ -38,6 +38,14 @@ impl Consumers for ConsumersService {
         Err(not_in_memory())
     }
 
+    async fn redeliver(&self, _: Request<v1::RedeliverRequest>) -> Result<Response<v1::GroupChanged>, Status> {
+        Err(not_in_memory())
+    }
+
+    async fn set_paused(&self, _: Request<v1::SetPausedRequest>) -> Result<Response<v1::GroupChanged>, Status> {
+        Err(not_in_memory())
+    }
+
     async fn delete(&self, _: Request<v1::DeleteGroupRequest>) -> Result<Response<v1::GroupChanged>, Status> {
         Err(not_in_memory())
     }

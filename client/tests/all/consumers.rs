@@ -30,7 +30,7 @@ struct Member {
 impl Member {
     /// Sends a batch whose epoch identifies it.
     fn send(&self, batch_id: u64, epoch: u64) {
-        self.responses.unbounded_send(Ok(v1::ConsumeResponse { batch_id, epoch, journals: Vec::new() })).unwrap();
+        self.responses.unbounded_send(Ok(v1::ConsumeResponse { batch_id, epoch, ..Default::default() })).unwrap();
     }
 
     fn end(&self, reason: Reason, message: &str) {
@@ -94,6 +94,14 @@ impl Consumers for Coordinator {
     }
 
     async fn skip(&self, _: Request<v1::SkipEventRequest>) -> Result<Response<v1::GroupChanged>, Status> {
+        self.respond()
+    }
+
+    async fn redeliver(&self, _: Request<v1::RedeliverRequest>) -> Result<Response<v1::GroupChanged>, Status> {
+        self.respond()
+    }
+
+    async fn set_paused(&self, _: Request<v1::SetPausedRequest>) -> Result<Response<v1::GroupChanged>, Status> {
         self.respond()
     }
 
@@ -168,11 +176,22 @@ async fn batch_has_its_events_and_heartbeats_are_hidden() {
     let (mut consumer, member) = script.join().await;
     assert_eq!(member.join, Join { group: "billing".into(), member: "one".into(), batch_events_max: 7, window: 3 });
     member.send(0, 0);
-    let journals = vec![v1::ConsumedJournal { persistence_id: "order|1".into(), events: vec![stored.clone().into()] }];
-    member.responses.unbounded_send(Ok(v1::ConsumeResponse { batch_id: 1, epoch: 9, journals })).unwrap();
+    let journals =
+        vec![v1::ConsumedJournal { persistence_id: "order|1".into(), events: vec![stored.clone().into()], generations: vec![7] }];
+    member.responses.unbounded_send(Ok(v1::ConsumeResponse { batch_id: 1, epoch: 9, journals, paused: String::new() })).unwrap();
     let batch = consumer.next().await.unwrap().unwrap();
     assert_eq!(batch.epoch, 9);
     assert_eq!(Vec::from_iter(batch.events().map(|(id, event)| (id.as_str(), event))), [("order|1", &stored)]);
+    let key = cairn_client::EventKey { generation: 7, position: stored.position };
+    assert_eq!(Vec::from_iter(batch.journals[0].keyed_events()), [(key, &stored)]);
+
+    let mut paused = consumer.paused();
+    for reason in [Some("why".to_owned()), None] {
+        let heartbeat = v1::ConsumeResponse { paused: reason.clone().unwrap_or_default(), ..Default::default() };
+        member.responses.unbounded_send(Ok(heartbeat)).unwrap();
+        paused.changed().await.unwrap();
+        assert_eq!(*paused.borrow(), reason);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -14,9 +14,6 @@ use super::prefixes::Prefixes;
 use super::rules::Need;
 use crate::error::rpc_error;
 
-/// Replaces a persistence id that the caller may not read.
-pub(crate) const HIDDEN_ID: &str = "(hidden)";
-
 /// Allows everything on a node without access control.
 #[derive(Clone)]
 pub(crate) struct Caller(Option<Arc<Call>>);
@@ -28,6 +25,8 @@ struct Call {
     need: Need,
     /// The journals that the handler was allowed to use, and that its stream therefore depends on.
     held: OnceLock<(Access, Prefixes)>,
+    /// The same for a consumer group, and whether that needs the grant `consume`.
+    group: OnceLock<(PersistenceId, bool)>,
 }
 
 impl Call {
@@ -37,6 +36,13 @@ impl Call {
         self.need.check(&principal).map_err(|lack| self.gate.denied(&principal, self.uri.path(), lack, None))?;
         if let Some((access, held)) = self.held.get() {
             held.as_slice().iter().try_for_each(|id| self.check(&principal, *access, id))?;
+        }
+        if let Some((name, needs_grant)) = self.group.get()
+            && !principal.may_consume(name.as_str())
+            && (*needs_grant || !principal.prefixes(Access::Read).contains(name.as_str()))
+        {
+            let lack = format_args!("may not consume this group; in auth.file, {}", principal.consume_remedy(&[name.as_str()]));
+            return Err(self.gate.denied(&principal, self.uri.path(), lack, Some(name.as_str())));
         }
         Ok(principal)
     }
@@ -56,7 +62,7 @@ impl Call {
 
 impl Caller {
     pub(super) fn new(gate: Arc<Gate>, credentials: Credentials, uri: Uri, need: Need) -> Self {
-        Self(Some(Arc::new(Call { gate, credentials, uri, need, held: OnceLock::new() })))
+        Self(Some(Arc::new(Call { gate, credentials, uri, need, held: OnceLock::new(), group: OnceLock::new() })))
     }
 
     /// The caller on a node without access control.
@@ -111,15 +117,18 @@ impl Caller {
         Ok(())
     }
 
-    /// Checks that the caller may know of a consumer group, before it is looked up.
-    pub(crate) fn authorize_group_name(&self, name: &PersistenceId) -> Result<(), Failure> {
-        self.check_every(Access::Read, name.as_str(), "has no `read` grant for the name of this consumer group")
+    /// Authorizes a member of a consumer group, before it learns whether that exists. Without `needs_grant`, `read` on the name is
+    /// enough, because a node of release 0.3.0 would refuse a file that has `consume`.
+    pub(crate) fn authorize_group(&self, name: &PersistenceId, needs_grant: bool) -> Result<(), Failure> {
+        let Some(call) = &self.0 else { return Ok(()) };
+        assert!(call.group.set((name.clone(), needs_grant)).is_ok(), "a call is authorized once");
+        call.principal().map(drop)
     }
 
-    /// Authorizes a member of a consumer group. It must be allowed every event, because no other member gets its share.
-    pub(crate) fn authorize_group(&self, name: &PersistenceId, prefix: &str) -> Result<(), Failure> {
+    /// A member must be allowed every event of its group, because no other member gets its share.
+    pub(crate) fn authorize_group_events(&self, prefix: &str) -> Result<(), Failure> {
         self.check_every(Access::Read, prefix, "has no `read` grant for every persistence id of this consumer group")?;
-        self.0.iter().for_each(|call| call.hold(Access::Read, Prefixes::new([name.as_str(), prefix])));
+        self.0.iter().for_each(|call| call.hold(Access::Read, Prefixes::new([prefix])));
         Ok(())
     }
 
@@ -202,6 +211,11 @@ impl Grants<'_> {
 
     pub(crate) fn may_administer(&self) -> bool {
         self.0.as_ref().is_none_or(|(_, principal)| principal.has_role(Role::Admin))
+    }
+
+    /// Whether a listing may show this consumer group, without a role.
+    pub(crate) fn may_know_group(&self, name: &str) -> bool {
+        self.may_see(name) || self.0.as_ref().is_some_and(|(_, principal)| principal.may_consume(name))
     }
 
     /// Whether a response may show this id. Unlike a failed check, `false` is not a denial.

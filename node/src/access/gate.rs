@@ -83,6 +83,11 @@ impl Gate {
         self.policy.borrow().hash.clone()
     }
 
+    /// See [`Policy::missing_consume_grants`].
+    pub(crate) fn missing_consume_grants(&self, groups: &[(&str, &str)]) -> Vec<String> {
+        self.policy.borrow().missing_consume_grants(groups)
+    }
+
     /// Authorizes a request for `/metrics`.
     pub(crate) fn check_monitor(&self, headers: &HeaderMap, security: &ConnectionSecurity) -> Result<(), Failure> {
         const PATH: &str = "/metrics";

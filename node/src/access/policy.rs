@@ -2,7 +2,7 @@
 //!
 //! An error never quotes a string from the file, which may be a token that was pasted in place of its hash.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -105,6 +105,8 @@ pub(super) struct Principal {
     write: Prefixes,
     delete: Prefixes,
     import: Prefixes,
+    /// Names of consumer groups. One that ends with `*` stands for all that start with the rest.
+    consume: Vec<String>,
     roles: Vec<Role>,
     /// Each principal has its own, so that one's denials do not hide another's.
     pub denial_log: LogThrottle,
@@ -120,6 +122,7 @@ impl Principal {
             write: Prefixes::new(writable()),
             import: Prefixes::new(all(|entry| &entry.import)),
             delete: Prefixes::new(all(|entry| &entry.delete)),
+            consume: all(|entry| &entry.consume).cloned().collect(),
             roles: entries.iter().flat_map(|entry| entry.roles.iter().copied()).collect(),
             denial_log: LogThrottle::default(),
         }
@@ -132,6 +135,22 @@ impl Principal {
             Access::Delete => &self.delete,
             Access::Import => &self.import,
         }
+    }
+
+    pub(super) fn may_consume(&self, group: &str) -> bool {
+        self.consume.iter().any(|granted| granted.strip_suffix('*').map_or(granted == group, |prefix| group.starts_with(prefix)))
+    }
+
+    /// The change to the file that grants it these groups too.
+    pub(super) fn consume_remedy(&self, groups: &[&str]) -> String {
+        let names = toml::Value::from(Vec::from_iter(self.consume.iter().map(String::as_str).chain(groups.iter().copied())));
+        let is_bare = self.name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+        let table = match &self.name {
+            _ if self.is_anonymous() => ANONYMOUS.to_owned(),
+            name if is_bare => format!("principals.{name}"),
+            name => format!("principals.{}", toml::Value::from(name.as_str())),
+        };
+        format!("put `consume = {names}` under `[{table}]`")
     }
 
     pub(super) fn has_role(&self, role: Role) -> bool {
@@ -175,6 +194,7 @@ struct Entry {
     write: Vec<String>,
     delete: Vec<String>,
     import: Vec<String>,
+    consume: Vec<String>,
     roles: Vec<Role>,
 }
 
@@ -201,6 +221,20 @@ impl Policy {
             policy.add(&name, &entry, &of_everyone).map_err(|reason| format!("principals.{name}.{reason}"))?;
         }
         Ok(policy)
+    }
+
+    /// For each principal that could join one of these groups with `read` alone, and lacks `consume` for it, the remedy. A group is
+    /// given by its name and prefix.
+    pub(super) fn missing_consume_grants(&self, groups: &[(&str, &str)]) -> Vec<String> {
+        let principals = self.by_token.values().chain(self.by_certificate.values()).chain(&self.anonymous);
+        let remedy = |principal: &Arc<Principal>| {
+            let is_lost = |(name, prefix): &&(&str, &str)| {
+                principal.read.contains(name) && principal.read.contains(prefix) && !principal.may_consume(name)
+            };
+            let lost = Vec::from_iter(groups.iter().filter(is_lost).map(|(name, _)| *name));
+            (!lost.is_empty()).then(|| principal.consume_remedy(&lost))
+        };
+        BTreeSet::from_iter(principals.filter_map(remedy)).into_iter().collect()
     }
 
     pub(super) fn refuses_everyone(&self) -> bool {
@@ -242,6 +276,13 @@ impl Entry {
             if let Some(index) = prefixes.iter().position(|prefix| prefix.ends_with('*')) {
                 return Err(format!("{key}[{index}]: is a prefix and not a pattern: remove the `*`; \"\" matches every id"));
             }
+        }
+        if let Some(index) =
+            self.consume.iter().position(|name| name.is_empty() || name.strip_suffix('*').unwrap_or(name).contains('*'))
+        {
+            return Err(format!(
+                "consume[{index}]: must be the name of a group, or its start and a `*`; \"*\" matches every group"
+            ));
         }
         Ok(())
     }
@@ -305,6 +346,8 @@ mod tests {
             ("[principals.a]\nroles = ['SECRET']", "line 2: a role must be"),
             ("[principals.a]\nread = ['order|*']", "principals.a.read[0]: is a prefix"),
             ("[principals.a]\ncertificates = ['CN=app']", "principals.a.certificates[0]: must be a DNS name"),
+            ("[principals.a]\nconsume = ['']", "principals.a.consume[0]: must be the name of a group"),
+            ("[principals.a]\nconsume = ['*', 'a*b']", "principals.a.consume[1]"),
             ("[principals.anonymous]", "the name is reserved"),
             ("[anonymous]\ncertificates = ['app']", "cannot have tokens or certificates"),
             (&shared, "principals.b.tokens[0]: already belongs to principal \"a\""),

@@ -65,7 +65,9 @@ pub(super) fn rule_of(path: &str) -> Option<Rule> {
         ("cairn.v1.Consumers", "Consume") => Stream(Need::Prefix(Read)),
         // It shows only what the caller may see.
         ("cairn.v1.Consumers", "List") => Unary(Need::Principal),
-        ("cairn.v1.Consumers", "Create" | "Update" | "Seek" | "Retry" | "Skip" | "Delete") => Unary(Need::Role(Role::Admin)),
+        ("cairn.v1.Consumers", "Create" | "Update" | "Seek" | "Retry" | "Skip" | "Redeliver" | "SetPaused" | "Delete") => {
+            Unary(Need::Role(Role::Admin))
+        }
         ("cairn.v1.Maintenance", "Stats") => Stream(Need::Prefix(Read)),
         ("cairn.v1.Maintenance", "Prune") => Stream(Need::Prefix(Delete)),
         ("cairn.v1.Maintenance", "Inspect" | "Repair" | "Undelete" | "ListAudit") => Unary(Need::Role(Role::Admin)),

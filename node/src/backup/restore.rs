@@ -32,6 +32,7 @@ use uuid::Uuid;
 pub use error::RestoreError;
 pub use salvage::{Salvage, SalvageStep, ShardPlan};
 
+use crate::consume;
 use crate::core::components::Components;
 use crate::data_dir::engine::wait_for_predecessor;
 use crate::data_dir::{cluster_name, identity, log_dir, owner, restore_marker, store_dir};
@@ -69,6 +70,8 @@ pub struct Restored {
     pub settings: Settings,
     /// The shards, in id order.
     pub shards: Vec<RestoredShard>,
+    /// The consumer groups, which start paused.
+    pub groups: Vec<PersistenceId>,
 }
 
 /// What a restored shard holds.
@@ -100,14 +103,15 @@ pub struct Restore {
 
 impl Restore {
     /// Starts a restore into the data directory of `settings`, which describe the node that will run on it. Its addresses become
-    /// permanent. `cluster.id` and `cluster.shards` are replaced: the id is drawn from the seed of `components`.
+    /// permanent. `cluster.id` and `cluster.shards` are replaced: the id is made of the time and the seed of `components`.
     ///
     /// # Errors
     /// If the settings are invalid, or the directory is not empty or cannot be written.
     pub async fn begin(settings: &Settings, components: &Components, source: Source) -> Result<Self, RestoreError> {
         let mut random = StdRng::from_seed(components.seed);
         let mut uuid = || uuid::Builder::from_random_bytes(random.random()).into_uuid();
-        let (instance_id, cluster_id, wal_id) = (uuid(), uuid(), uuid());
+        let (instance_id, wal_id) = (uuid(), uuid());
+        let cluster_id = consume::restored_cluster_id(source.cluster_id, components.clock.now(), random.random());
         let settings = node_settings(settings, components, Source { cluster_id, ..source })?;
         let dir = components.data_dir(&settings);
         let lock = target::claim(&*components.fs, &dir).await?;
@@ -226,7 +230,12 @@ impl Restore {
             instance_id: self.instance_id,
         };
         let writer = WriterId::new(format!("restore-{}", self.settings.cluster.id)).expect("a UUID is short");
-        let (mut shards, mut fenced) = (Vec::new(), 0);
+        let (mut shards, mut fenced, mut groups) = (Vec::new(), 0, Vec::new());
+        for ShardRestore { store, .. } in &self.shards {
+            let exists = |name: &PersistenceId| store.record(name).is_some_and(|stored| !consume::is_deleted(&stored));
+            groups.extend(store.record_keys().into_iter().filter(exists));
+        }
+        groups.sort();
         // Each shard is dropped when it is finished, which frees its caches.
         for shard in std::mem::take(&mut self.shards) {
             let count = |journals| {
@@ -244,7 +253,7 @@ impl Restore {
         cluster_name::write(fs, &self.dir, &self.settings.discovery).await.map_err(RestoreError::of_dir(&self.dir))?;
         identity::write(fs, &self.dir, &identity::Record { identity, shards: self.source.shards }).await?;
         restore_marker::remove(fs, &self.dir).await.map_err(RestoreError::of_dir(&self.dir))?;
-        Ok(Restored { source: self.source, settings: self.settings, shards })
+        Ok(Restored { source: self.source, settings: self.settings, shards, groups })
     }
 
     /// Closes all files, so that the directory can be deleted. It stays marked as incomplete.

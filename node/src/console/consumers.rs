@@ -12,21 +12,21 @@ struct GroupView {
     settings: v1::GroupSettings,
     /// A CSS class.
     level: &'static str,
-    state: &'static str,
+    state: String,
     lag_events: String,
     lag_time: String,
 }
 
 impl GroupView {
     fn of(mut group: v1::ConsumerGroup) -> Self {
-        let (level, state) = match group.state() {
-            GroupState::Running if group.parked.is_empty() => ("good", "Running"),
-            GroupState::Running => ("warning", "Running"),
-            GroupState::NoMembers => ("warning", "No members"),
-            GroupState::BackingOff => ("critical", "Backing off"),
-            GroupState::Stopped => ("critical", "Stopped"),
-            GroupState::Unspecified => ("unknown", "Unknown"),
+        let level = match group.state() {
+            GroupState::Running if group.parked.is_empty() => "good",
+            GroupState::Running | GroupState::NoMembers | GroupState::Paused => "warning",
+            GroupState::BackingOff | GroupState::Stopped => "critical",
+            GroupState::Unspecified => "unknown",
         };
+        let mut state = group.state().text().to_owned();
+        state[..1].make_ascii_uppercase();
         let lag_events = format!("{}{}", if group.lag_is_partial { "at least " } else { "" }, format::count(group.lag_events));
         let lag_time = format::duration(group.lag_millis / 1_000);
         Self { settings: group.settings.take().unwrap_or_default(), group, level, state, lag_events, lag_time }

@@ -1,6 +1,6 @@
 //! Which member owns each slice.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cairn_machine::SLICES;
 
@@ -23,12 +23,16 @@ impl Assignment {
         self.0[usize::from(slice)]
     }
 
-    pub(super) fn slices_of(&self, member: MemberId) -> usize {
-        self.0.iter().filter(|owner| **owner == Some(member)).count()
+    /// The number of slices of each member that has any.
+    pub(super) fn shares(&self) -> BTreeMap<MemberId, usize> {
+        let mut shares = BTreeMap::new();
+        self.0.iter().flatten().for_each(|owner| *shares.entry(*owner).or_default() += 1);
+        shares
     }
 
-    /// `members` are in the order of their joins, so the oldest keep the slices that do not divide evenly.
-    pub(super) fn rebalance(&mut self, members: &[MemberId]) {
+    /// `members` are in the order of their joins, so the oldest keep the slices that do not divide evenly. Returns those that
+    /// have lost a slice.
+    pub(super) fn rebalance(&mut self, members: &[MemberId]) -> BTreeSet<MemberId> {
         let (slices, count) = (self.0.len(), members.len());
         let quota = |(index, member): (usize, &MemberId)| (*member, slices / count + usize::from(index < slices % count));
         let mut room: BTreeMap<_, _> = members.iter().enumerate().map(quota).collect();
@@ -40,7 +44,7 @@ impl Assignment {
             }
         }
         let mut takers = room.into_iter().flat_map(|(member, room)| std::iter::repeat_n(member, room));
-        free.into_iter().for_each(|slice| self.0[slice] = takers.next());
+        free.into_iter().filter_map(|slice| std::mem::replace(&mut self.0[slice], takers.next())).collect()
     }
 }
 
@@ -56,7 +60,7 @@ mod tests {
             assignment.rebalance(members);
             let stays = |(old, new): (&Option<u64>, &Option<u64>)| old == new || [old, new].contains(&&Some(changed));
             assert!(members.is_empty() || before.iter().zip(&assignment.0).all(stays), "{members:?}");
-            assert!(members.iter().all(|member| assignment.slices_of(*member).abs_diff(1024 / members.len()) <= 1));
+            assert!(members.iter().all(|member| assignment.shares()[member].abs_diff(1024 / members.len()) <= 1));
             assert_eq!(assignment.0.contains(&None), members.is_empty());
         }
     }

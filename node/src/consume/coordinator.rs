@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::v1::consume_request::{Fail, Join, Kind};
-use cairn_api::v1::{self, Failure, Reason, Retry};
-use cairn_machine::{PersistenceId, check_size};
+use cairn_api::v1::{self, Failure, GroupState, PauseReason, Reason, Retry};
+use cairn_machine::{Command, PersistenceId, PutRecord, check_size};
 use futures::future::{BoxFuture, OptionFuture, try_join_all};
 use futures::stream::{AbortHandle, BoxStream, SelectAll};
 use futures::{FutureExt, StreamExt};
@@ -21,8 +21,8 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::assignment::MemberId;
-use super::buffer::Buffer;
-use super::dispatcher::Dispatcher;
+use super::dispatcher::{Departure, Dispatcher};
+use super::lineage::Lineage;
 use super::member::{Deleted, Delivery, Outbox};
 use super::reader::Reader;
 use super::record;
@@ -30,7 +30,7 @@ use crate::core::Core;
 use crate::core::coordinators::{Answers, Batches, Request};
 use crate::error::rpc_error::{self, RETRY_LATER};
 use crate::network::proto::group_request::Action;
-use crate::network::proto::{GroupResponse, StoredGroup};
+use crate::network::proto::{GroupResponse, RecordResponse, StoredGroup};
 use crate::read::follow::{Due, confirm_leader_contact, next_progress};
 use crate::read::subscribe::forks_from;
 use crate::write::forwarding::Routing;
@@ -41,6 +41,8 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The resolution of timeouts, and of backoff.
 const TICK: Duration = Duration::from_millis(100);
 const RETRY_TICK: Duration = Duration::from_millis(25);
+/// How long a group that is not delivering keeps more than its share of memory. That spans the restart of a member.
+const IDLE_MEMORY_KEPT: Duration = Duration::from_secs(60);
 const MEMBERS_MAX: usize = 1_024;
 const MEMBER_NAME_BYTES_MAX: usize = 128;
 
@@ -51,7 +53,7 @@ pub(super) async fn run(core: &Arc<Core>, name: PersistenceId, mut requests: mps
     let coordinating = async {
         let group = take_over(core, &name).await?;
         let settings = group.settings.clone().unwrap_or_default();
-        let (mut coordinator, mut deletions) = Coordinator::new(Reader { core, settings: &settings }, core, &name, group);
+        let (mut coordinator, mut deletions) = Coordinator::new(Reader { core, settings: &settings }, core, &name, group)?;
         let Err(failure) = tokio::select! {
             biased;
             failure = stay_in_contact(core) => failure,
@@ -69,7 +71,7 @@ pub(super) async fn run(core: &Arc<Core>, name: PersistenceId, mut requests: mps
     }
 }
 
-/// Raises the generation of the record, which fences the saves of every earlier coordinator.
+/// Raises the epoch of the record, which fences the saves of every earlier coordinator.
 async fn take_over(core: &Core, name: &PersistenceId) -> Result<StoredGroup, Failure> {
     let deadline = Instant::now() + core.settings.request_deadline();
     core.may_propose(core.shard_of(name))?;
@@ -80,23 +82,32 @@ async fn take_over(core: &Core, name: &PersistenceId) -> Result<StoredGroup, Fai
     if ancestor != core.identity.cluster_id {
         let foreign = || Failure::new(Reason::Damaged, format!("group {name} belongs to cluster {ancestor}; seek or delete it"));
         group.rewind_to(&forks_from(core, ancestor, deadline).await?.ok_or_else(foreign)?);
+        group.set_paused(PauseReason::Restore);
         group.cluster_id = Bytes::copy_from_slice(core.identity.cluster_id.as_bytes());
     }
-    (group.generation, group.coordinator) = (group.generation.wrapping_add(1), core.own.node_id.0);
+    group.raise_epoch(core.clock.now());
+    group.coordinator = core.own.node_id.0;
     save(core, name, stored, record::encode(&group)).await?;
     Ok(group)
 }
 
 /// Replaces the record, for as long as this node leads its shard.
 async fn save(core: &Core, name: &PersistenceId, old: Bytes, new: Bytes) -> Result<(), Failure> {
+    let command = Command::PutRecord(match core.shard_of(name).is_upgraded() {
+        true => PutRecord::of_difference(name.clone(), &old, &new),
+        false => PutRecord::new(name.clone(), Some(&old), Some(new.clone())),
+    });
     loop {
         let deadline = Instant::now() + core.settings.request_deadline();
-        match record::replace(core, name, Some(&old), Some(new.clone()), Routing::Redirect, deadline).await {
+        match core.execute::<RecordResponse>(command.clone(), Routing::Redirect, deadline).await {
             Err(failure) if failure.retry() == Retry::Yes && core.shard_of(name).group.is_leader() => {
                 tokio::time::sleep(RETRY_LATER).await;
             }
-            Err(failure) if failure.reason() == Reason::Conflict => return Err(changed()),
-            outcome => return outcome,
+            // An earlier attempt may have stored it.
+            Err(failure) if failure.reason() == Reason::Conflict => {
+                return if record::local(core, name).as_ref() == Some(&new) { Ok(()) } else { Err(changed()) };
+            }
+            outcome => return outcome.map(drop),
         }
     }
 }
@@ -134,8 +145,13 @@ struct Saving<'a> {
 struct Coordinator<'a> {
     core: &'a Arc<Core>,
     name: &'a PersistenceId,
-    /// The record as of the start.
+    /// The record as of the start, without its holds.
     group: StoredGroup,
+    /// The end of the upgrade ends the coordinator, so that its members are authorized again.
+    was_upgraded: bool,
+    lineage: Arc<Lineage>,
+    /// When the group was last seen to deliver.
+    delivered_at: Instant,
     dispatcher: Dispatcher,
     reading: Reading<'a>,
     members: BTreeMap<MemberId, Member>,
@@ -154,12 +170,15 @@ impl<'a> Coordinator<'a> {
         core: &'a Arc<Core>,
         name: &'a PersistenceId,
         group: StoredGroup,
-    ) -> (Self, mpsc::UnboundedReceiver<Deleted>) {
+    ) -> Result<(Self, mpsc::UnboundedReceiver<Deleted>), Failure> {
         let (deletions, deleted) = mpsc::unbounded_channel();
         let coordinator = Self {
             core,
             name,
-            dispatcher: Dispatcher::new(reader.settings.clone(), Buffer::new(&group.finished, &group.holds), group.generation),
+            was_upgraded: core.shard_of(name).is_upgraded(),
+            lineage: Arc::new(Lineage::read(core)?),
+            delivered_at: Instant::now(),
+            dispatcher: Dispatcher::new(&group),
             reading: Reading::new(reader, &group),
             members: BTreeMap::new(),
             answers: SelectAll::new(),
@@ -168,9 +187,9 @@ impl<'a> Coordinator<'a> {
             saving: None,
             save_at: Instant::now(),
             actions: Vec::new(),
-            group,
+            group: StoredGroup { holds: Vec::new(), ..group },
         };
-        (coordinator, deleted)
+        Ok((coordinator, deleted))
     }
 
     async fn run(
@@ -180,15 +199,20 @@ impl<'a> Coordinator<'a> {
     ) -> Result<Infallible, Failure> {
         let mut tick = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         loop {
-            self.dispatch();
+            // Each step is short, and all groups together yield to Raft as subscriptions do.
+            self.reading.wait_for_budget().await;
+            self.dispatch()?;
             self.start_save();
+            let has_work = self.dispatcher.has_work();
             let saved = OptionFuture::from(self.saving.as_mut().map(|saving| &mut saving.done));
             tokio::select! {
                 biased;
                 () = &mut tick => {
                     self.check_is_current()?;
+                    self.check_memory()?;
                     self.remove_stalled();
-                    tick.as_mut().reset(Instant::now() + if self.dispatcher.has_retries() { RETRY_TICK } else { TICK });
+                    let now = Instant::now();
+                    tick.as_mut().reset(now + if self.dispatcher.tick(now) { RETRY_TICK } else { TICK });
                 }
                 Some(outcome) = saved => self.end_save(outcome)?,
                 Some(request) = requests.recv() => self.handle(request)?,
@@ -203,7 +227,8 @@ impl<'a> Coordinator<'a> {
                     }
                     self.answer(member, answer);
                 }
-                outcome = self.reading.step(&mut self.dispatcher, !self.members.is_empty()) => outcome?,
+                outcome = self.reading.step(&mut self.dispatcher) => outcome?,
+                () = std::future::ready(()), if has_work => {}
             }
             tokio::task::coop::consume_budget().await;
         }
@@ -213,17 +238,41 @@ impl<'a> Coordinator<'a> {
         self.core.may_propose(self.core.shard_of(self.name))?;
         let stored = record::local(self.core, self.name).ok_or_else(changed)?;
         let is_own = stored == self.saved || self.saving.as_ref().is_some_and(|saving| saving.record == stored);
-        if is_own { Ok(()) } else { Err(changed()) }
+        if is_own && self.was_upgraded == self.core.shard_of(self.name).is_upgraded() { Ok(()) } else { Err(changed()) }
     }
 
-    fn dispatch(&mut self) {
-        let now = Instant::now();
-        for (id, member) in &self.members {
-            while let Some(batch) = self.dispatcher.next_batch(*id, now) {
-                // A member whose stream is gone is removed at the next tick.
-                let _ = member.deliveries.send(Delivery::Batch(batch));
-            }
+    /// Ends the coordinator if it holds memory that it cannot use and other groups need. The next one reads only what it can send.
+    fn check_memory(&mut self) -> Result<(), Failure> {
+        let is_flowing = self.dispatcher.is_delivering() && self.dispatcher.state() != GroupState::BackingOff;
+        if is_flowing {
+            self.delivered_at = Instant::now();
         }
+        let kept = if self.core.limits.group_memory.is_exhausted() { 2 * SAVE_INTERVAL } else { IDLE_MEMORY_KEPT };
+        if self.delivered_at.elapsed() > kept && self.reading.is_far_over_share(&self.dispatcher.buffer) {
+            return Err(Failure::new(Reason::Unavailable, "the group starts again, to free memory for other groups"));
+        }
+        Ok(())
+    }
+
+    /// Sends at most one batch.
+    fn dispatch(&mut self) -> Result<(), Failure> {
+        let now = Instant::now();
+        let visited = self.dispatcher.route(now);
+        self.charge(visited);
+        if self.dispatcher.epoch() - self.group.epoch >= record::EPOCHS_PER_COORDINATOR {
+            return Err(changed());
+        }
+        if let Some((member, batch)) = self.dispatcher.next_batch(now) {
+            self.charge(batch.journals.iter().map(|journal| journal.events.len()).sum());
+            // A member whose stream is gone is removed at the next tick.
+            let _ = self.members[&member].deliveries.send(Delivery::Batch(batch));
+        }
+        Ok(())
+    }
+
+    /// Charges work on this many events, ids or slices to the node's read budget.
+    fn charge(&self, items: usize) {
+        self.core.limits.read_budgets.follows.count(&(), items);
     }
 
     fn handle(&mut self, request: Request) -> Result<(), Failure> {
@@ -251,7 +300,21 @@ impl<'a> Coordinator<'a> {
                 let number = cairn_api::sequence_number("sequence_number", skip.sequence_number)?;
                 self.dispatcher.skip(&PersistenceId::new(skip.persistence_id)?, number).map(|()| 1)
             }
+            Action::SetPaused(is_paused) => {
+                if is_paused != (self.dispatcher.paused() != PauseReason::None) {
+                    self.dispatcher.set_paused(if is_paused { PauseReason::Operator } else { PauseReason::None });
+                    let notice = self.pause_notice();
+                    self.members.values().for_each(|member| _ = member.deliveries.send(Delivery::Paused(notice.clone())));
+                }
+                Ok(0)
+            }
+            Action::Store(_) => Ok(0),
         }
+    }
+
+    fn pause_notice(&self) -> String {
+        let advice = self.dispatcher.paused().advice(self.name.as_str());
+        advice.map(|advice| format!("{} `cairn {}`", advice.why, advice.command)).unwrap_or_default()
     }
 
     fn join(&mut self, join: Join, prefix: &str, answers: Answers) -> Result<Batches, Failure> {
@@ -271,22 +334,24 @@ impl<'a> Coordinator<'a> {
         self.answers.push(answers.boxed());
         let (sender, deliveries) = mpsc::unbounded_channel();
         self.members.insert(id, Member { deliveries: sender, answers: abort });
-        Ok(Outbox { core: Arc::clone(self.core), member: id, deliveries, deletions: self.deletions.clone() }.into_stream())
+        let (core, lineage, paused) = (Arc::clone(self.core), Arc::clone(&self.lineage), self.pause_notice());
+        Ok(Outbox { core, lineage, paused, member: id, deliveries, deletions: self.deletions.clone() }.into_stream())
     }
 
     fn answer(&mut self, member: MemberId, answer: Answer) {
-        let is_valid = match answer {
-            Answer::Farewell => return self.remove(member, None, Ok(())),
+        let events = match answer {
+            Answer::Farewell => return self.remove(member, Departure::Farewell, Ok(())),
             Answer::Lost => return self.remove_lost(member),
             Answer::Message(Some(Kind::Ack(batch))) => self.dispatcher.ack(member, batch, Instant::now()),
             Answer::Message(Some(Kind::Fail(Fail { batch_id, error }))) => {
                 self.dispatcher.fail(member, batch_id, &error, Instant::now())
             }
-            Answer::Message(Some(Kind::Join(_)) | None) => false,
+            Answer::Message(Some(Kind::Join(_)) | None) => None,
         };
-        if !is_valid {
+        self.charge(events.unwrap_or(0));
+        if events.is_none() {
             let message = "after the Join, send one `ack` or `fail` for each batch of this stream, and nothing else";
-            self.remove(member, None, Err(Failure::new(Reason::Invalid, message)));
+            self.remove(member, Departure::Farewell, Err(Failure::new(Reason::Invalid, message)));
         }
     }
 
@@ -297,21 +362,20 @@ impl<'a> Coordinator<'a> {
         }
         for member in self.dispatcher.stalled(Instant::now()) {
             let message = "this member did not answer a batch within the group's ack timeout, so its batches go to the others";
-            self.remove(member, Some("no answer within the ack timeout"), Err(Failure::new(Reason::Unavailable, message)));
+            self.remove(member, Departure::TimedOut, Err(Failure::new(Reason::Unavailable, message)));
         }
     }
 
     fn remove_lost(&mut self, member: MemberId) {
-        let error = "the member's connection broke";
-        self.remove(member, Some(error), Err(Failure::new(Reason::Unavailable, error)));
+        self.remove(member, Departure::Lost, Err(Failure::new(Reason::Unavailable, "the member's connection broke")));
     }
 
     /// Its later answers are never read.
-    fn remove(&mut self, id: MemberId, error: Option<&str>, outcome: Result<(), Failure>) {
+    fn remove(&mut self, id: MemberId, departure: Departure, outcome: Result<(), Failure>) {
         let Some(member) = self.members.remove(&id) else { return };
         member.answers.abort();
         let _ = member.deliveries.send(Delivery::End(outcome));
-        self.dispatcher.leave(id, error, Instant::now());
+        self.dispatcher.leave(id, departure, Instant::now());
     }
 
     fn start_save(&mut self) {
@@ -320,9 +384,12 @@ impl<'a> Coordinator<'a> {
         }
         self.save_at = Instant::now() + SAVE_INTERVAL;
         self.core.metrics.consumer_group(self.name.as_str(), Some(&self.describe()));
-        let (finished, holds) = self.dispatcher.buffer.progress();
-        let (read, deleted_events) = (self.reading.read_positions(), self.reading.deleted);
-        let record = record::encode(&StoredGroup { finished, holds, read, deleted_events, ..self.group.clone() });
+        let mut progress = self.dispatcher.buffer.progress();
+        self.reading.add_to(&mut progress);
+        self.charge(self.members.len() + progress.holds.len());
+        let StoredGroup { settings, cluster_id, generation, coordinator, epoch, .. } = self.group.clone();
+        let paused = self.dispatcher.paused().into();
+        let record = record::encode(&StoredGroup { settings, cluster_id, generation, coordinator, epoch, paused, ..progress });
         if record != self.saved || !self.actions.is_empty() {
             let done = save(self.core, self.name, self.saved.clone(), record.clone()).boxed();
             self.saving = Some(Saving { record, done, actions: std::mem::take(&mut self.actions) });
@@ -342,10 +409,10 @@ impl<'a> Coordinator<'a> {
     }
 
     fn describe(&mut self) -> v1::ConsumerGroup {
-        let positions = self.dispatcher.buffer.progress().0.into_iter().map(u64::cast_signed).collect();
+        let positions = self.dispatcher.buffer.progress().finished.into_iter().map(u64::cast_signed).collect();
         let (dispatcher, buffer) = (&self.dispatcher, &self.dispatcher.buffer);
-        let (unread, lag_is_partial) = self.reading.unread(buffer);
-        let age_micros = buffer.oldest_time().map_or(0, |oldest| self.core.clock.now().0.saturating_sub(oldest.0));
+        let ((unread, is_uncounted), (waiting, is_unknown)) = (self.reading.unread(buffer), buffer.waiting_events());
+        let age_micros = self.reading.oldest_time(buffer).map_or(0, |oldest| self.core.clock.now().0.saturating_sub(oldest.0));
         v1::ConsumerGroup {
             name: self.name.to_string(),
             settings: self.group.settings.clone(),
@@ -353,14 +420,15 @@ impl<'a> Coordinator<'a> {
             coordinator: self.core.own.node_id.0,
             epoch: dispatcher.epoch(),
             members: dispatcher.describe_members(),
-            lag_events: buffer.size().events as u64 + buffer.events_to_catch_up() + unread,
-            lag_is_partial,
+            lag_events: buffer.size().events as u64 + waiting + unread,
+            lag_is_partial: is_uncounted || is_unknown,
             lag_millis: u64::try_from(age_micros / 1_000).unwrap_or(0),
             positions,
             deleted_events: self.reading.deleted,
             parked: dispatcher.parked().collect(),
             failing: dispatcher.failing().collect(),
             last_error: dispatcher.last_error().to_owned(),
+            pause_reason: dispatcher.paused().into(),
         }
     }
 }

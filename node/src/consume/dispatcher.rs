@@ -1,23 +1,31 @@
 //! Forms the batches of a group's members, and decides what follows from their answers. It does no I/O and reads no clock.
 //!
-//! Invariant: each id in the buffer is in exactly one place: its owner's ready queue, one unanswered batch, or one [`Retry`]. Only
-//! its oldest events are ever sent. Together that keeps an id with one member at a time, and its events in order.
+//! Invariants
+//! - Each id in the buffer is in exactly one place: a queue, one unanswered batch, or one [`Search`]. Only its oldest events are ever
+//!   sent. Together that keeps an id with one member at a time, and its events in order.
+//! - A call costs at most one batch, one page or one pass over the slices, whatever the number of ids. The queues of a member that
+//!   loses slices are set aside whole, and [`Dispatcher::route`] hands them to the new owners in steps.
 
 mod failures;
+mod members;
 
-use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use cairn_api::v1::{self, GroupSettings};
+use cairn_api::v1::{GroupSettings, PauseReason};
 use cairn_machine::{PersistenceId, Position, SequenceNumber};
 use tokio::time::Instant;
 
 use super::assignment::{Assignment, MemberId};
 use super::buffer::{Buffer, Event, Size};
-use failures::{Health, History, MemberHealth, Retry};
+use crate::network::proto::StoredGroup;
+use failures::Failures;
+pub(super) use members::Departure;
+use members::{Member, Record};
 
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
+/// The ids that one step hands to their owners.
+const ROUTED_MAX: usize = 1_024;
 
 /// Rises with each batch of a coordinator, from 1.
 pub(super) type BatchId = u64;
@@ -33,7 +41,8 @@ pub(super) struct Batch {
 #[derive(Debug)]
 pub(super) struct BatchJournal {
     pub id: PersistenceId,
-    pub events: Vec<(SequenceNumber, Bytes)>,
+    pub shard: usize,
+    pub events: Vec<(SequenceNumber, Position, Bytes)>,
     /// No event was read before this.
     pub read_at: Instant,
 }
@@ -45,55 +54,82 @@ struct Part {
     events: usize,
 }
 
+/// Events that have failed together, and are sent again to find the atomic write that fails.
+struct Search {
+    parts: Vec<Part>,
+    /// The last batch that was sent before their first failure.
+    failed_after: BatchId,
+}
+
 /// An unanswered batch.
 struct Sent {
     id: BatchId,
+    at: Instant,
     parts: Vec<Part>,
-    /// Set if it is a retry.
-    history: Option<History>,
-    /// The further events of a single id that have failed too, and so are retried alone as well.
+    /// Set if its events have failed before. See [`Search`].
+    failed_after: Option<BatchId>,
+    /// The further events of a single id that have failed too, and so are searched next.
     suspects: usize,
 }
 
-struct Member {
-    name: String,
-    batch_events_max: usize,
-    window: usize,
+impl Sent {
+    fn events(&self) -> usize {
+        self.parts.iter().map(|part| part.events).sum()
+    }
+}
+
+/// What waits for one member.
+#[derive(Default)]
+struct Queues {
     ready: VecDeque<PersistenceId>,
-    sent: VecDeque<Sent>,
-    /// When the first of `sent` became the oldest. The others wait behind it in the member.
-    oldest_since: Instant,
-    /// Retries and new events take turns, so that neither starves.
-    retries_next: bool,
-    health: MemberHealth,
-    acknowledged: u64,
+    searches: VecDeque<Search>,
+    /// Ids whose oldest write has failed alone, and is due again.
+    retries: VecDeque<PersistenceId>,
+}
+
+impl Queues {
+    fn is_empty(&self) -> bool {
+        self.ready.is_empty() && self.searches.is_empty() && self.retries.is_empty()
+    }
 }
 
 pub(super) struct Dispatcher {
     settings: GroupSettings,
     pub buffer: Buffer,
     members: BTreeMap<MemberId, Member>,
+    /// The records of members that have crashed or stalled, oldest first.
+    departed: VecDeque<Record>,
+    /// The members that own slices.
+    active: Vec<MemberId>,
+    is_assignment_stale: bool,
     assignment: Assignment,
     epoch: u64,
-    /// The ready ids while there are no members.
-    unassigned: VecDeque<PersistenceId>,
-    retries: VecDeque<Retry>,
-    health: Health,
+    /// What has no owner, or may have another one now. None is empty.
+    unrouted: VecDeque<Queues>,
+    /// The members that may have a batch to take.
+    woken: BTreeSet<MemberId>,
+    paused: PauseReason,
+    failures: Failures,
     last_member: MemberId,
     last_batch: BatchId,
 }
 
 impl Dispatcher {
-    pub(super) fn new(settings: GroupSettings, buffer: Buffer, generation: u32) -> Self {
+    pub(super) fn new(group: &StoredGroup) -> Self {
+        let buffer = Buffer::new(group);
         Self {
-            settings,
+            settings: group.settings.clone().unwrap_or_default(),
+            failures: Failures::of(&buffer),
             buffer,
             members: BTreeMap::new(),
+            departed: VecDeque::new(),
+            active: Vec::new(),
+            is_assignment_stale: false,
             assignment: Assignment::new(),
-            epoch: u64::from(generation) << 32,
-            unassigned: VecDeque::new(),
-            retries: VecDeque::new(),
-            health: Health::default(),
+            epoch: group.epoch,
+            unrouted: VecDeque::new(),
+            woken: BTreeSet::new(),
+            paused: group.paused(),
             last_member: 0,
             last_batch: 0,
         }
@@ -103,76 +139,101 @@ impl Dispatcher {
         self.epoch
     }
 
-    pub(super) fn describe_members(&self) -> Vec<v1::GroupMember> {
-        let describe = |(id, member): (&MemberId, &Member)| v1::GroupMember {
-            name: member.name.clone(),
-            slices: self.assignment.slices_of(*id) as u32,
-            unanswered_batches: member.sent.len() as u32,
-            acknowledged_events: member.acknowledged,
-            failed_batches: member.health.failed_batches,
-        };
-        self.members.iter().map(describe).collect()
+    pub(super) fn paused(&self) -> PauseReason {
+        self.paused
     }
 
-    pub(super) fn join(&mut self, name: String, batch_events_max: usize, window: usize, now: Instant) -> MemberId {
-        self.last_member += 1;
-        let (ready, sent, oldest_since) = (VecDeque::new(), VecDeque::new(), now);
-        let member = Member {
-            name,
-            batch_events_max,
-            window,
-            ready,
-            sent,
-            oldest_since,
-            retries_next: true,
-            health: MemberHealth::default(),
-            acknowledged: 0,
-        };
-        self.members.insert(self.last_member, member);
-        self.rebalance(VecDeque::new());
-        self.last_member
+    pub(super) fn set_paused(&mut self, reason: PauseReason) {
+        (self.paused, self.is_assignment_stale) = (reason, true);
     }
 
-    /// Removes a member. With an error its oldest batch counts as failed, because that may be what made it crash or hang.
-    pub(super) fn leave(&mut self, id: MemberId, error: Option<&str>, now: Instant) {
-        let Some(oldest) = self.members.get(&id).map(|member| member.sent.front().map(|sent| sent.id)) else { return };
-        if let Some((batch, error)) = oldest.zip(error) {
-            self.handle_failure(id, batch, error, true, now);
+    /// False while the group has no members, or is paused or stopped.
+    pub(super) fn is_delivering(&self) -> bool {
+        !self.active.is_empty()
+    }
+
+    /// Whether [`Self::route`] or [`Self::next_batch`] may have something to do.
+    pub(super) fn has_work(&self) -> bool {
+        self.is_assignment_stale || !self.woken.is_empty() || (self.is_delivering() && !self.unrouted.is_empty())
+    }
+
+    /// Brings the assignment up to date, and hands some ids to their owners. Returns the number of slices and ids that it visited.
+    pub(super) fn route(&mut self, now: Instant) -> usize {
+        let mut visited = if std::mem::take(&mut self.is_assignment_stale) { self.reassign(now) } else { 0 };
+        while visited < ROUTED_MAX && self.is_delivering() {
+            let Some(queues) = self.unrouted.front_mut() else { break };
+            let search = queues.searches.pop_front();
+            let id = search.is_none().then(|| queues.retries.pop_front().or_else(|| queues.ready.pop_front())).flatten();
+            self.unrouted.pop_front_if(|queues| queues.is_empty());
+            visited += search.as_ref().map_or(1, |search| search.parts.len());
+            search.into_iter().for_each(|search| self.route_search(search));
+            id.into_iter().for_each(|id| self.make_ready(id));
         }
-        let Member { mut ready, sent, .. } = self.members.remove(&id).expect("it is a member");
-        for Sent { parts, history, .. } in sent {
-            match history {
-                Some(history) => self.retries.push_back(Retry { parts, history, due: now }),
-                None => ready.extend(parts.into_iter().map(|part| part.id)),
+        visited
+    }
+
+    fn route_search(&mut self, Search { parts, failed_after }: Search) {
+        let mut by_owner = BTreeMap::<_, Vec<_>>::new();
+        parts.into_iter().for_each(|part| by_owner.entry(self.owner(&part.id)).or_default().push(part));
+        for (owner, parts) in by_owner {
+            self.queues_of(owner).searches.push_back(Search { parts, failed_after });
+        }
+    }
+
+    fn owner(&self, id: &PersistenceId) -> Option<MemberId> {
+        self.assignment.owner(self.buffer.journal(id).slice)
+    }
+
+    /// The caller must add something.
+    fn queues_of(&mut self, owner: Option<MemberId>) -> &mut Queues {
+        if let Some((id, member)) = owner.and_then(|id| Some((id, self.members.get_mut(&id)?))) {
+            if member.sent.len() < member.window {
+                self.woken.insert(id);
             }
+            return &mut member.queues;
         }
-        self.rebalance(ready);
+        if self.unrouted.is_empty() {
+            self.unrouted.push_back(Queues::default());
+        }
+        self.unrouted.back_mut().expect("it is not empty")
     }
 
-    /// An id in an unanswered batch reaches its new owner only after the answer.
-    fn rebalance(&mut self, mut ready: VecDeque<PersistenceId>) {
-        self.epoch += 1;
-        if self.members.values().all(|member| member.health.suspended_until.is_some()) {
-            self.members.values_mut().for_each(|member| member.health.suspended_until = None);
-        }
-        let active = self.members.iter().filter(|(_, member)| member.health.suspended_until.is_none());
-        self.assignment.rebalance(&Vec::from_iter(active.map(|(id, _)| *id)));
-        ready.append(&mut self.unassigned);
-        self.members.values_mut().for_each(|member| ready.append(&mut member.ready));
-        ready.make_contiguous().sort_by_cached_key(|id| self.buffer.journal(id).events[0].position);
-        ready.into_iter().for_each(|id| self.make_ready(id));
+    fn set_aside(&mut self, queues: Queues) {
+        self.unrouted.extend(Some(queues).filter(|queues| !queues.is_empty()));
     }
 
     fn make_ready(&mut self, id: PersistenceId) {
-        let owner = self.assignment.owner(self.buffer.journal(&id).slice).and_then(|owner| self.members.get_mut(&owner));
-        owner.map_or(&mut self.unassigned, |member| &mut member.ready).push_back(id);
+        let (is_retry, owner) = (self.is_still_failing(&id), self.owner(&id));
+        let queues = self.queues_of(owner);
+        if is_retry { &mut queues.retries } else { &mut queues.ready }.push_back(id);
     }
 
-    /// The members that have left their oldest batch unanswered for too long.
-    pub(super) fn stalled(&self, now: Instant) -> Vec<MemberId> {
-        let timeout = Duration::from_millis(self.settings.ack_timeout_millis);
-        let has_stalled = |member: &Member| !member.sent.is_empty() && now >= member.oldest_since + timeout;
-        self.members.iter().filter(|(_, member)| has_stalled(member)).map(|(id, _)| *id).collect()
+    /// Takes some ids out of the queues of a group that is not delivering, to check them for deletions. [`Self::put_back`] must follow.
+    pub(super) fn take_idle(&mut self, count: usize) -> Vec<PersistenceId> {
+        let mut taken = Vec::new();
+        for queues in &mut self.unrouted {
+            for queue in [&mut queues.ready, &mut queues.retries] {
+                taken.extend(queue.drain(..queue.len().min(count - taken.len())));
+            }
+        }
+        self.unrouted.retain(|queues| !queues.is_empty());
+        taken
+    }
+
+    /// The number of ids that [`Self::take_idle`] can take.
+    pub(super) fn idle_ids(&self) -> usize {
+        self.unrouted.iter().map(|queues| queues.ready.len() + queues.retries.len()).sum()
+    }
+
+    /// Queues an id again, without its events up to `deleted_to`. Returns their number.
+    pub(super) fn put_back(&mut self, id: PersistenceId, deleted_to: SequenceNumber) -> usize {
+        let deleted = self.buffer.journal(&id).events.partition_point(|event| event.number <= deleted_to);
+        if deleted == 0 || self.buffer.drop_deleted(&id, deleted) {
+            self.make_ready(id);
+        } else {
+            self.end_failure(&id);
+        }
+        deleted
     }
 
     /// See [`Buffer::add_page`].
@@ -194,97 +255,148 @@ impl Dispatcher {
         next: Option<SequenceNumber>,
         read_at: Instant,
     ) -> u64 {
-        let has_events = !events.is_empty();
         let deleted = self.buffer.add_caught_up(&id, events, next, read_at);
-        if has_events {
+        if self.buffer.contains(&id) {
             self.make_ready(id);
+        } else if next.is_none() {
+            self.end_failure(&id);
         }
         deleted
     }
 
-    /// A member's next batch, if it has room for one and the group is not pausing.
-    pub(super) fn next_batch(&mut self, id: MemberId, now: Instant) -> Option<Batch> {
-        if self.members.get_mut(&id)?.health.suspended_until.take_if(|until| *until <= now).is_some() {
-            self.rebalance(VecDeque::new());
+    /// The next batch of any member. Call [`Self::route`] before each.
+    pub(super) fn next_batch(&mut self, now: Instant) -> Option<(MemberId, Batch)> {
+        while let Some(&member) = self.woken.first().filter(|_| !self.is_assignment_stale) {
+            if let Some(sent) = self.take_batch(member, now) {
+                return Some((member, self.send(member, sent)));
+            }
+            self.woken.remove(&member);
         }
-        let member = self.members.get(&id).filter(|member| member.sent.len() < member.window && !self.health.pauses(now))?;
-        let room = Size { events: member.batch_events_max, bytes: BATCH_BYTES_MAX };
-        let retry = if member.retries_next || member.ready.is_empty() { self.take_retry(id, room, now) } else { None };
-        let sent = retry.or_else(|| self.take_ready(id, room))?;
-        self.last_batch = sent.id;
-        let journal = |part: &Part| {
-            let journal = self.buffer.journal(&part.id);
-            let events = journal.events.iter().take(part.events).map(|event| (event.number, event.encoded.clone())).collect();
-            BatchJournal { id: part.id.clone(), events, read_at: journal.read_at }
-        };
-        let batch = Batch { id: sent.id, epoch: self.epoch, journals: sent.parts.iter().map(journal).collect() };
-        let member = self.members.get_mut(&id)?;
-        member.retries_next = sent.history.is_none();
-        if member.sent.is_empty() {
-            member.oldest_since = now;
-        }
-        member.sent.push_back(sent);
-        Some(batch)
+        None
     }
 
-    fn take_ready(&mut self, id: MemberId, mut room: Size) -> Option<Sent> {
-        let (ready, mut parts) = (&mut self.members.get_mut(&id)?.ready, Vec::new());
-        while let Some(id) = ready.front()
-            && let events @ 1.. = fit(&self.buffer, id, usize::MAX, &mut room, parts.is_empty())
-        {
-            parts.extend(ready.pop_front().map(|id| Part { id, events }));
-        }
-        (!parts.is_empty()).then(|| Sent { id: self.last_batch + 1, parts, history: None, suspects: 0 })
-    }
-
-    /// Finishes a batch's events. Returns false if the member has no such batch.
-    pub(super) fn ack(&mut self, member: MemberId, batch: BatchId, now: Instant) -> bool {
-        let Some(Sent { parts, history, suspects, .. }) = self.take_sent(member, batch, now) else { return false };
-        self.health.succeeded(batch);
-        if let Some(member) = self.members.get_mut(&member) {
-            member.health.succeeded(batch);
-            member.acknowledged += parts.iter().map(|part| part.events as u64).sum::<u64>();
-        }
-        for Part { id, events } in parts {
-            match (self.buffer.finish(&id, events), &history) {
-                (false, _) => {}
-                (true, Some(history)) if suspects > 0 => {
-                    let (parts, history) = (vec![Part { id, events: suspects }], history.for_later_events());
-                    self.retries.push_back(Retry { parts, history, due: now });
-                }
-                (true, _) => self.make_ready(id),
+    /// A member's queues take turns, so that none starves.
+    fn take_batch(&mut self, id: MemberId, now: Instant) -> Option<Sent> {
+        let is_outage = self.is_outage();
+        let member = self.members.get_mut(&id).filter(|member| member.has_room(is_outage, now))?;
+        let (room, queues) = (Size { events: member.record.batch_events(), bytes: BATCH_BYTES_MAX }, &mut member.queues);
+        // A write that fails says most on a member that has just handled another.
+        let may_retry =
+            member.record.is_working() || (member.sent.is_empty() && queues.ready.is_empty() && queues.searches.is_empty());
+        let has_work = [!queues.searches.is_empty(), !queues.ready.is_empty(), may_retry && !queues.retries.is_empty()];
+        member.turn = (1..=has_work.len()).map(|step| (member.turn + step) % has_work.len()).find(|turn| has_work[*turn])?;
+        let mut sent = Sent { id: self.last_batch + 1, at: now, parts: Vec::new(), failed_after: None, suspects: 0 };
+        match member.turn {
+            0 => take_search(&self.buffer, &mut queues.searches, room, &mut sent),
+            1 => take_ready(&self.buffer, &mut queues.ready, room, &mut sent),
+            _ => {
+                let id = queues.retries.pop_front()?;
+                sent.failed_after = Some(self.failures.failed_after(&id));
+                sent.parts.push(Part { events: self.buffer.journal(&id).oldest_write_events(), id });
             }
         }
-        true
+        Some(sent)
+    }
+
+    fn send(&mut self, id: MemberId, sent: Sent) -> Batch {
+        let journal = |part: &Part| {
+            let journal = self.buffer.journal(&part.id);
+            let events = journal.events.range(..part.events).map(|event| (event.number, event.position, event.encoded.clone()));
+            BatchJournal { id: part.id.clone(), shard: journal.shard, events: events.collect(), read_at: journal.read_at }
+        };
+        let batch = Batch { id: sent.id, epoch: self.epoch, journals: sent.parts.iter().map(journal).collect() };
+        let member = self.members.get_mut(&id).expect("it has taken the batch");
+        if member.sent.is_empty() {
+            member.oldest_since = sent.at;
+        }
+        self.last_batch = sent.id;
+        self.is_assignment_stale |= member.record.is_suspect();
+        member.sent.push_back(sent);
+        batch
+    }
+
+    /// Finishes a batch's events. Returns their number, or `None` if the member has no such batch.
+    pub(super) fn ack(&mut self, member: MemberId, batch: BatchId, now: Instant) -> Option<usize> {
+        let sent = self.take_sent(member, batch, now)?;
+        let (events, timeout) = (sent.events(), self.ack_timeout());
+        let record = &mut self.members.get_mut(&member)?.record;
+        self.is_assignment_stale |= record.is_suspect();
+        record.succeeded(batch, events, now - sent.at < timeout / 4);
+        self.failures.succeeded();
+        for Part { id, events } in sent.parts {
+            self.end_failure(&id);
+            match (self.buffer.finish(&id, events), sent.failed_after.filter(|_| sent.suspects > 0)) {
+                (false, _) => {}
+                (true, Some(failed_after)) => self.search_next(member, vec![Part { id, events: sent.suspects }], failed_after),
+                (true, None) => self.make_ready(id),
+            }
+        }
+        Some(events)
+    }
+
+    /// Puts a search before the others of the member that had its events, so that one is finished before the next begins.
+    fn search_next(&mut self, member: MemberId, parts: Vec<Part>, failed_after: BatchId) {
+        let owner = Some(member).filter(|member| parts.iter().all(|part| self.owner(&part.id) == Some(*member)));
+        self.queues_of(owner).searches.push_front(Search { parts, failed_after });
     }
 
     /// Takes the oldest events of some ids out of a batch that is not sent yet, because they are deleted. Returns their number.
     pub(super) fn drop_deleted(&mut self, member: MemberId, batch: BatchId, deleted: &[(usize, usize)], now: Instant) -> usize {
         let sent = self.members.get_mut(&member).and_then(|member| member.sent.iter_mut().find(|sent| sent.id == batch));
         let Some(sent) = sent else { return 0 };
-        let mut freed = Vec::new();
+        let mut emptied = Vec::new();
         for &(index, events) in deleted {
             let part = &mut sent.parts[index];
             part.events -= events;
-            if self.buffer.finish(&part.id, events) && part.events == 0 {
-                freed.push(part.id.clone());
-            }
+            let has_more = self.buffer.drop_deleted(&part.id, events);
+            emptied.extend((part.events == 0).then(|| (part.id.clone(), has_more)));
         }
         sent.parts.retain(|part| part.events > 0);
         if sent.parts.is_empty() {
             self.take_sent(member, batch, now);
         }
-        freed.into_iter().for_each(|id| self.make_ready(id));
+        for (id, has_more) in emptied {
+            self.end_failure(&id);
+            if has_more {
+                self.make_ready(id);
+            }
+        }
         deleted.iter().map(|(_, events)| events).sum()
     }
 
-    fn take_sent(&mut self, member: MemberId, batch: BatchId, now: Instant) -> Option<Sent> {
-        let member = self.members.get_mut(&member)?;
+    fn take_sent(&mut self, id: MemberId, batch: BatchId, now: Instant) -> Option<Sent> {
+        let member = self.members.get_mut(&id)?;
         let index = member.sent.iter().position(|sent| sent.id == batch)?;
         if index == 0 {
             member.oldest_since = now;
         }
+        self.woken.insert(id);
         member.sent.remove(index)
+    }
+}
+
+fn take_ready(buffer: &Buffer, ready: &mut VecDeque<PersistenceId>, mut room: Size, sent: &mut Sent) {
+    while let Some(id) = ready.front()
+        && let events @ 1.. = fit(buffer, id, usize::MAX, &mut room, sent.parts.is_empty())
+    {
+        sent.parts.extend(ready.pop_front().map(|id| Part { id, events }));
+    }
+}
+
+/// Takes as much of the first search as fits. Of a single id it takes half, to find the atomic write that fails.
+fn take_search(buffer: &Buffer, searches: &mut VecDeque<Search>, mut room: Size, sent: &mut Sent) {
+    let Some(Search { mut parts, failed_after }) = searches.pop_front() else { return };
+    let is_single = parts.len() == 1;
+    for part in &parts {
+        let wanted = if is_single { part.events / 2 } else { part.events };
+        let events @ 1.. = fit(buffer, &part.id, wanted, &mut room, sent.parts.is_empty()) else { break };
+        sent.suspects = if sent.parts.is_empty() { part.events - events } else { 0 };
+        sent.parts.push(Part { id: part.id.clone(), events });
+    }
+    sent.failed_after = Some(failed_after);
+    parts.drain(..sent.parts.len());
+    if !parts.is_empty() {
+        searches.push_front(Search { parts, failed_after });
     }
 }
 

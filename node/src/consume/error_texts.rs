@@ -8,8 +8,8 @@ use tokio::time::Instant;
 use super::{groups, record};
 use crate::core::Core;
 use crate::error::rpc_error::from_store_error;
-use crate::network::proto::{StoredGroup, StoredHold};
-use crate::write::forwarding::Routing;
+use crate::network::proto::StoredHold;
+use crate::network::proto::group_request::Action;
 
 /// Takes the place of a text. A parked id must have one.
 const GONE: &str = "(removed with its event)";
@@ -30,13 +30,14 @@ pub(super) async fn hide_deleted(core: &Core, group: &mut v1::ConsumerGroup) -> 
 
 /// Removes the texts of permanently deleted and replaced events from every group's record. The replicas must have caught up.
 pub(crate) async fn erase(core: &Core) -> Result<(), Failure> {
-    for name in core.shards.iter().flat_map(|shard| shard.store().record_keys()) {
+    for name in core.shards.iter().flat_map(|shard| record::names(core, shard)) {
         let deadline = Instant::now() + core.settings.request_deadline();
+        // An id may have been parked since the last save.
+        let described =
+            groups::manage(core, name.as_str(), Some(Action::Store(true)), deadline).await.ok().and_then(|done| done.group);
         // A coordinator keeps the texts of failures in memory, and starts again when its record changes.
         let restarts = core.shard_of(&name).group.is_leader()
-            && groups::manage(core, name.as_str(), None, deadline).await.is_ok_and(|response| {
-                response.group.is_some_and(|group| !group.last_error.is_empty() || !group.failing.is_empty())
-            });
+            && described.is_some_and(|group| !group.last_error.is_empty() || !group.failing.is_empty());
         while let Some(old) = record::current(core, &name, deadline).await? {
             let (mut group, mut has_changed) = (record::decode(&name, old.clone())?, restarts);
             for hold in group.holds.iter_mut().filter(|hold| has_text(hold)) {
@@ -44,9 +45,9 @@ pub(crate) async fn erase(core: &Core) -> Result<(), Failure> {
                     (hold.error, has_changed) = (Some(GONE.to_owned()), true);
                 }
             }
-            let new = record::encode(&StoredGroup { generation: group.generation.wrapping_add(1), ..group });
+            group.raise_epoch(core.clock.now());
             if !has_changed
-                || groups::replaced(record::replace(core, &name, Some(&old), Some(new), Routing::Forward, deadline).await)?
+                || groups::replaced(record::replace(core, &name, Some(&old), Some(record::encode(&group)), deadline).await)?
             {
                 break;
             }
@@ -58,9 +59,8 @@ pub(crate) async fn erase(core: &Core) -> Result<(), Failure> {
 /// The group and the persistence id of every stored text.
 pub(crate) fn stored(core: &Core) -> Result<Vec<(String, String)>, Failure> {
     let mut texts = Vec::new();
-    for name in core.shards.iter().flat_map(|shard| shard.store().record_keys()) {
-        let Some(stored) = record::local(core, &name) else { continue };
-        let holds = record::decode(&name, stored)?.holds.into_iter().filter(has_text);
+    for (name, group) in record::all(core)? {
+        let holds = group.holds.into_iter().filter(has_text);
         texts.extend(holds.map(|hold| (name.to_string(), hold.persistence_id)));
     }
     Ok(texts)

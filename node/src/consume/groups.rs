@@ -1,6 +1,7 @@
 //! The calls on consumer groups, for any node. Those that need a group's coordinator are relayed to the node that runs it.
 
 use bytes::Bytes;
+use cairn_api::group::HIDDEN_ID;
 use cairn_api::v1::consume_request::{Join, Kind};
 use cairn_api::v1::{self, Failure, Reason, group_start};
 use cairn_machine::{PersistenceId, Timestamp};
@@ -11,14 +12,13 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{error_texts, record};
-use crate::access::{Caller, Grants, HIDDEN_ID, Visible};
+use crate::access::{Caller, Grants, Visible};
 use crate::core::Core;
 use crate::core::coordinators::{Answers, Batches, Request};
 use crate::error::rpc_error;
 use crate::network::proto::group_request::Action;
 use crate::network::proto::{GroupRequest, GroupResponse, MemberRequest, StoredGroup};
 use crate::read::offset_at;
-use crate::write::forwarding::Routing;
 
 /// Descriptions that a listing requests at once.
 const DESCRIBED_MAX: usize = 16;
@@ -32,9 +32,22 @@ pub(crate) async fn create(core: &Core, request: v1::CreateGroupRequest, deadlin
             let other = || Failure::new(Reason::Conflict, format!("group {name} exists with other settings; {remedy}"));
             return if record::decode(&name, stored)?.settings == settings { Ok(false) } else { Err(other()) };
         }
-        let group = StoredGroup { settings: settings.clone(), ..starting_at(core, start, deadline).await? };
-        if replaced(record::replace(core, &name, None, Some(record::encode(&group)), Routing::Forward, deadline).await)? {
-            return Ok(true);
+        let store = core.shard_of(&name).store();
+        let deleted = store.record(&name).filter(|stored| record::is_deleted(stored));
+        let mut group = StoredGroup { settings: settings.clone(), ..starting_at(core, start, deadline).await? };
+        if let Some(deleted) = deleted.clone().map(|stored| record::decode(&name, stored)).transpose()? {
+            (group.epoch, group.generation) = (deleted.epoch, deleted.generation);
+        }
+        match replaced(record::replace(core, &name, deleted.as_ref(), Some(record::encode(&group)), deadline).await) {
+            Ok(true) => return Ok(true),
+            Ok(false) => {}
+            // The record of a deleted group makes room. From then on only the clock keeps its epochs rising.
+            Err(full) if full.reason() == Reason::TooMany => {
+                let mut records = store.record_keys().into_iter().filter_map(|other| Some((store.record(&other)?, other)));
+                let (stored, other) = records.find(|(stored, _)| record::is_deleted(stored)).ok_or(full)?;
+                replaced(record::replace(core, &other, Some(&stored), None, deadline).await)?;
+            }
+            Err(failure) => return Err(failure),
         }
     }
 }
@@ -44,8 +57,7 @@ pub(crate) async fn set_limits(core: &Core, request: &v1::UpdateGroupRequest, de
         if given == N::default() { old } else { given }
     }
     let name = record::name(&request.group)?;
-    update(core, &name, deadline, |stored| {
-        let mut group = record::decode(&name, stored)?;
+    update(core, &name, deadline, |mut group| {
         let old = group.settings.take().unwrap_or_default();
         group.settings = Some(record::settings(v1::GroupSettings {
             ack_timeout_millis: or_old(request.ack_timeout_millis, old.ack_timeout_millis),
@@ -53,7 +65,7 @@ pub(crate) async fn set_limits(core: &Core, request: &v1::UpdateGroupRequest, de
             parked_max: or_old(request.parked_max, old.parked_max),
             ..old
         })?);
-        Ok(Some(record::encode(&group)))
+        Ok(Some(group))
     })
     .await
 }
@@ -63,28 +75,44 @@ pub(crate) async fn seek(core: &Core, request: v1::SeekGroupRequest, deadline: I
     let to = request.to.and_then(|to| to.kind).ok_or_else(|| Failure::new(Reason::Invalid, "to: must be set"))?;
     record::current(core, &name, deadline).await?.ok_or_else(|| record::not_found(&name))?;
     let start = starting_at(core, to, deadline).await?;
-    update(core, &name, deadline, |stored| {
-        let StoredGroup { settings, generation, deleted_events, .. } = record::decode(&name, stored)?;
-        let group = StoredGroup { settings, generation: generation.wrapping_add(1), deleted_events, ..start.clone() };
-        Ok(Some(record::encode(&group)))
+    update(core, &name, deadline, |old| {
+        let (paused, StoredGroup { settings, generation, epoch, deleted_events, .. }) = (old.paused_in(core).into(), old);
+        Ok(Some(StoredGroup { settings, generation, epoch, deleted_events, paused, ..start.clone() }))
     })
     .await
 }
 
+/// A record without settings stays, so that a group of the same name gets higher epochs. Release 0.3.0 would take it for a group.
 pub(crate) async fn delete(core: &Core, name: &str, deadline: Instant) -> Result<(), Failure> {
-    update(core, &record::name(name)?, deadline, |_| Ok(None)).await
+    let name = record::name(name)?;
+    update(core, &name, deadline, |StoredGroup { generation, epoch, .. }| {
+        Ok(core.shard_of(&name).is_upgraded().then(|| StoredGroup { generation, epoch, ..StoredGroup::default() }))
+    })
+    .await
+}
+
+pub(crate) async fn set_paused(core: &Core, request: &v1::SetPausedRequest, deadline: Instant) -> Result<(), Failure> {
+    let name = record::name(&request.group)?;
+    record::current(core, &name, deadline).await?.ok_or_else(|| record::not_found(&name))?;
+    if request.paused && !core.shard_of(&name).is_upgraded() {
+        let message = "a node of the previous release would ignore a pause; run `cairn cluster finish-upgrade` first";
+        return Err(Failure::new(Reason::Unsafe, message));
+    }
+    manage(core, &request.group, Some(Action::SetPaused(request.paused)), deadline).await.map(drop)
 }
 
 /// Replaces an existing record. Its coordinator may save in between, and stops when it sees the change.
-async fn update(
+pub(super) async fn update(
     core: &Core,
     name: &PersistenceId,
     deadline: Instant,
-    change: impl Fn(Bytes) -> Result<Option<Bytes>, Failure>,
+    change: impl Fn(StoredGroup) -> Result<Option<StoredGroup>, Failure>,
 ) -> Result<(), Failure> {
     loop {
         let old = record::current(core, name, deadline).await?.ok_or_else(|| record::not_found(name))?;
-        if replaced(record::replace(core, name, Some(&old), change(old.clone())?, Routing::Forward, deadline).await)? {
+        let mut new = change(record::decode(name, old.clone())?)?;
+        new.iter_mut().for_each(|new| new.raise_epoch(core.clock.now()));
+        if replaced(record::replace(core, name, Some(&old), new.as_ref().map(record::encode), deadline).await)? {
             return Ok(());
         }
     }
@@ -119,10 +147,10 @@ pub(crate) async fn list(
     grants: &Grants<'_>,
     deadline: Instant,
 ) -> Result<Vec<v1::ConsumerGroup>, Failure> {
-    let may_see = |name: &PersistenceId| grants.may_monitor() || grants.may_administer() || grants.may_see(name.as_str());
+    let may_see = |name: &PersistenceId| grants.may_monitor() || grants.may_administer() || grants.may_know_group(name.as_str());
     let mut names = if only.is_empty() {
         try_join_all(core.shards.iter().map(|shard| core.barrier_of_member(shard, deadline))).await?;
-        core.shards.iter().flat_map(|shard| shard.store().record_keys()).filter(may_see).collect()
+        core.shards.iter().flat_map(|shard| record::names(core, shard)).filter(may_see).collect()
     } else {
         let name = record::name(only)?;
         vec![Some(name.clone()).filter(may_see).ok_or_else(|| record::not_found(&name))?]
@@ -182,10 +210,11 @@ pub(crate) async fn join(
     deadline: Instant,
 ) -> Result<Batches, Failure> {
     let name = record::name(&join.group)?;
-    caller.authorize_group_name(&name)?;
-    let stored = record::current(core, &name, deadline).await?.ok_or_else(|| record::not_found(&name))?;
-    let prefix = record::decode(&name, stored)?.settings.unwrap_or_default().persistence_id_prefix;
-    caller.authorize_group(&name, &prefix)?;
+    let (stored, needs_grant) = (record::current(core, &name, deadline).await?, core.shard_of(&name).is_upgraded());
+    caller.authorize_group(&name, needs_grant)?;
+    let group = record::decode(&name, stored.ok_or_else(|| record::not_found(&name))?)?;
+    let prefix = group.settings.unwrap_or_default().persistence_id_prefix;
+    caller.authorize_group_events(&prefix)?;
     let Some(node) = coordinator_elsewhere(core, &name)? else { return join_here(core, join, prefix, answers, deadline).await };
     let first = MemberRequest { request: Some(v1::ConsumeRequest { kind: Some(Kind::Join(join)) }), prefix };
     let rest = answers.map(|request| MemberRequest { request, prefix: String::new() });

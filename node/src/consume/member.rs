@@ -9,7 +9,8 @@ use futures::StreamExt;
 use tokio::sync::mpsc;
 
 use super::assignment::MemberId;
-use super::dispatcher::{Batch, BatchId};
+use super::dispatcher::{Batch, BatchId, BatchJournal};
+use super::lineage::Lineage;
 use super::reader::reread;
 use crate::core::Core;
 use crate::core::coordinators::Batches;
@@ -21,6 +22,8 @@ const STALE_AFTER: Duration = Duration::from_secs(1);
 /// What a coordinator sends to a member. The window bounds the batches.
 pub(super) enum Delivery {
     Batch(Batch),
+    /// Why the group is paused from now on, or empty if it is not.
+    Paused(String),
     /// The end of the stream.
     End(Result<(), Failure>),
 }
@@ -34,6 +37,8 @@ pub(super) struct Deleted {
 
 pub(super) struct Outbox {
     pub core: Arc<Core>,
+    pub lineage: Arc<Lineage>,
+    pub paused: String,
     pub member: MemberId,
     pub deliveries: mpsc::UnboundedReceiver<Delivery>,
     pub deletions: mpsc::UnboundedSender<Deleted>,
@@ -42,13 +47,22 @@ pub(super) struct Outbox {
 impl Outbox {
     /// The batches and heartbeats. The first heartbeat confirms the join.
     pub(super) fn into_stream(self) -> Batches {
+        let first = self.heartbeat();
         let rest = futures::stream::try_unfold(self, async |mut outbox| Ok(outbox.next().await?.map(|next| (next, outbox))));
-        futures::stream::iter([Ok(EncodedBatch::default())]).chain(rest).boxed()
+        futures::stream::iter([Ok(first)]).chain(rest).boxed()
+    }
+
+    fn heartbeat(&self) -> EncodedBatch {
+        EncodedBatch { paused: self.paused.clone(), ..EncodedBatch::default() }
     }
 
     async fn next(&mut self) -> Result<Option<EncodedBatch>, Failure> {
         match tokio::time::timeout(FOLLOW_PROGRESS_INTERVAL, self.deliveries.recv()).await {
-            Err(_) => Ok(Some(EncodedBatch::default())),
+            Err(_) => Ok(Some(self.heartbeat())),
+            Ok(Some(Delivery::Paused(reason))) => {
+                self.paused = reason;
+                Ok(Some(self.heartbeat()))
+            }
             Ok(Some(Delivery::Batch(batch))) => self.without_deleted(batch).await.map(Some),
             Ok(Some(Delivery::End(outcome))) => outcome.map(|()| None),
             Ok(None) => Err(Failure::new(Reason::Unavailable, "the group's coordinator has stopped")),
@@ -58,30 +72,40 @@ impl Outbox {
     /// A batch that has no events left becomes a heartbeat.
     async fn without_deleted(&mut self, Batch { id, epoch, journals }: Batch) -> Result<EncodedBatch, Failure> {
         let (mut encoded, mut deleted, now) = (Vec::with_capacity(journals.len()), Vec::new(), tokio::time::Instant::now());
-        for (index, journal) in journals.into_iter().enumerate() {
-            let (mut hidden, mut repaired) = (0, None);
-            if now >= journal.read_at + STALE_AFTER {
-                let head = self.core.shard_of(&journal.id).head(&journal.id).await?;
-                hidden = journal.events.partition_point(|(number, _)| *number <= head.deleted_to);
-                if journal.events.first().is_some_and(|(number, _)| *number <= head.repaired_to) {
-                    let numbers = Vec::from_iter(journal.events.iter().map(|(number, _)| *number));
+        for (index, BatchJournal { id, shard, mut events, read_at }) in journals.into_iter().enumerate() {
+            if now >= read_at + STALE_AFTER {
+                let head = self.core.shard_of(&id).head(&id).await?;
+                let mut hidden = events.partition_point(|(number, ..)| *number <= head.deleted_to);
+                if events.first().is_some_and(|(number, ..)| *number <= head.repaired_to) {
+                    let current = reread(&self.core, &id, &Vec::from_iter(events.iter().map(|(number, ..)| *number))).await?;
                     // The answer to the batch also covers the skipped events after the first visible one.
-                    let events = reread(&self.core, &journal.id, &numbers).await?;
-                    hidden = events.iter().take_while(|event| event.is_none()).count();
-                    repaired = Some(Vec::from_iter(events.into_iter().flatten()));
+                    hidden = current.iter().take_while(|event| event.is_none()).count();
+                    events = events
+                        .into_iter()
+                        .zip(current)
+                        .filter_map(|((number, at, _), event)| Some((number, at, event?)))
+                        .collect();
+                } else {
+                    events.drain(..hidden);
                 }
+                deleted.extend((hidden > 0).then_some((index, hidden)));
+                tokio::task::coop::consume_budget().await;
             }
-            deleted.extend((hidden > 0).then_some((index, hidden)));
-            let events = repaired.unwrap_or_else(|| journal.events.into_iter().skip(hidden).map(|(_, event)| event).collect());
             if !events.is_empty() {
                 self.core.metrics.replayed_events.inc_by(events.len() as u64);
-                encoded.push(EncodedJournal { persistence_id: journal.id.into(), events });
+                let generations = self.lineage.generations(shard, events.iter().map(|(_, position, _)| *position));
+                let events = events.into_iter().map(|(.., event)| event).collect();
+                encoded.push(EncodedJournal { persistence_id: id.into(), events, generations });
             }
         }
         if !deleted.is_empty() {
             // If the coordinator is gone, the stream ends next.
             let _ = self.deletions.send(Deleted { member: self.member, batch: id, journals: deleted });
         }
-        Ok(if encoded.is_empty() { EncodedBatch::default() } else { EncodedBatch { batch_id: id, epoch, journals: encoded } })
+        Ok(if encoded.is_empty() {
+            self.heartbeat()
+        } else {
+            EncodedBatch { batch_id: id, epoch, journals: encoded, paused: String::new() }
+        })
     }
 }

@@ -7,13 +7,14 @@ use cairn_machine::{PersistenceId, Position, SequenceNumber, StoredEvent};
 use cairn_storage::StoreError;
 use cairn_storage::store::{PositionedEvents, PositionsPage, PositionsRead, Replay};
 
-use super::buffer::Event;
+use super::buffer::{Event, Size};
 use crate::core::{Core, Shard};
 use crate::error::rpc_error;
 use crate::read::follow::{SHARD_PAGE_BYTES_TARGET, SHARD_PAGE_EVENTS_MAX};
 
+pub(super) const PAGE: Size = Size { events: SHARD_PAGE_EVENTS_MAX, bytes: SHARD_PAGE_BYTES_TARGET };
 /// A count keeps no events, so its pages can be larger.
-const COUNT_PAGE_FACTOR: usize = 8;
+const COUNT_PAGE: Size = Size { events: 8 * PAGE.events, bytes: 8 * PAGE.bytes };
 
 /// The matching events of a range of positions.
 #[derive(Default)]
@@ -37,19 +38,32 @@ impl<'a> Extend<(&'a PersistenceId, &'a StoredEvent)> for Page {
     }
 }
 
+/// The number of matching events in a range of positions.
 #[derive(Default)]
-struct Count(u64);
+pub(super) struct Count {
+    pub events: u64,
+    /// The logically deleted ones, which are not in `events`.
+    pub deleted: u64,
+    pub reached: Position,
+}
 
 impl<'a> Extend<(&'a PersistenceId, &'a StoredEvent)> for Count {
     fn extend<Events: IntoIterator<Item = (&'a PersistenceId, &'a StoredEvent)>>(&mut self, events: Events) {
-        self.0 += events.into_iter().count() as u64;
+        events.into_iter().for_each(|(_, stored)| *if stored.deleted { &mut self.deleted } else { &mut self.events } += 1);
     }
 }
 
 fn event(stored: &StoredEvent) -> Event {
     let StoredEvent { event, position, timestamp, write_first, .. } = stored;
     let encoded = stored_event::encode(stored);
-    Event { number: event.sequence_number, write_first: *write_first, position: *position, timestamp: *timestamp, encoded }
+    Event {
+        number: event.sequence_number,
+        write_first: *write_first,
+        position: *position,
+        timestamp: *timestamp,
+        encoded,
+        index: None,
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -59,12 +73,16 @@ pub(super) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// The events after `after`, up to `to` at most.
-    pub(super) async fn page(self, shard: &Shard, after: Position, to: Position) -> Result<Page, Failure> {
+    pub(super) fn has_filter(self) -> bool {
+        !self.settings.tag.is_empty() || !self.settings.persistence_id_prefix.is_empty()
+    }
+
+    /// The next events after `after`.
+    pub(super) async fn page(self, shard: &Shard, after: Position, size: Size) -> Result<Page, Failure> {
         let mut whole = Page { reached: after, ..Page::default() };
         loop {
             let PositionsPage { events: Page { events, deleted, .. }, next, is_at_end, is_cut } =
-                self.read::<Page>(shard, whole.reached, to, 1, !whole.events.is_empty()).await?;
+                self.read::<Page>(shard, whole.reached, PositionsRead::ALL.to, size, !whole.events.is_empty()).await?;
             // The events so far are the start of one write. A deletion that has overtaken the read takes them too, but a skip does not.
             if let Some((id, _)) = whole.events.first() {
                 let deleted_to = shard.head(id).await?.deleted_to;
@@ -85,10 +103,10 @@ impl Reader<'_> {
         }
     }
 
-    /// The number of events from `after` on, and the position that it covers.
-    pub(super) async fn count(self, shard: &Shard, after: Position) -> Result<(u64, Position), Failure> {
-        let page = self.read::<Count>(shard, after, PositionsRead::ALL.to, COUNT_PAGE_FACTOR, false).await?;
-        Ok((page.events.0, Position(page.next.0 - 1)))
+    /// Counts the next events after `after`, up to `to` at most.
+    pub(super) async fn count(self, shard: &Shard, after: Position, to: Position) -> Result<Count, Failure> {
+        let page = self.read::<Count>(shard, after, to, COUNT_PAGE, false).await?;
+        Ok(Count { reached: Position(page.next.0 - 1), ..page.events })
     }
 
     async fn read<Events: PositionedEvents>(
@@ -96,11 +114,10 @@ impl Reader<'_> {
         shard: &Shard,
         after: Position,
         to: Position,
-        pages: usize,
+        Size { events: events_max, bytes: bytes_max }: Size,
         continues_write: bool,
     ) -> Result<PositionsPage<Events>, Failure> {
         self.core.limits.read_budgets.follows.wait().await;
-        let (events_max, bytes_max) = (pages * SHARD_PAGE_EVENTS_MAX, pages * SHARD_PAGE_BYTES_TARGET);
         let read = PositionsRead {
             from: Position(after.0 + 1),
             to,
@@ -123,13 +140,14 @@ impl Reader<'_> {
         id: &PersistenceId,
         from: SequenceNumber,
         positions: std::ops::RangeInclusive<Position>,
+        Size { events: events_max, bytes: bytes_max }: Size,
     ) -> Result<(Vec<Event>, Option<SequenceNumber>), Failure> {
-        let (events_max, bytes_max) = (SHARD_PAGE_EVENTS_MAX, SHARD_PAGE_BYTES_TARGET);
         let mut read = Replay { from, events_max, bytes_max, ..Replay::ALL };
         let (tag, mut found) = (&self.settings.tag, Vec::<Event>::new());
         loop {
             self.core.limits.read_budgets.follows.wait().await;
             let page = self.core.shard_of(id).store().read_events(id, read).await.map_err(|error| failure(&error))?;
+            self.core.limits.read_budgets.follows.count(&(), page.events.len());
             found.retain(|event| event.number > page.watermarks.deleted_to);
             let matches = |stored: &&StoredEvent| tag.is_empty() || stored.event.tags.iter().any(|other| other == tag);
             found.extend(page.events.iter().filter(|stored| positions.contains(&stored.position)).filter(matches).map(event));

@@ -9,7 +9,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 
-use super::coordinator;
+use super::{coordinator, record};
 use crate::core::Core;
 use crate::core::coordinators::Request;
 
@@ -29,7 +29,7 @@ pub(crate) async fn supervise(core: Arc<Core>, mut requests: mpsc::UnboundedRece
             _ = sweeps.tick() => {
                 mailboxes.retain(|_, mailbox| !mailbox.is_closed());
                 let led = core.shards.iter().filter(|shard| shard.group.is_leader());
-                (led.flat_map(|shard| shard.store().record_keys()).collect(), None)
+                (led.flat_map(|shard| record::names(&core, shard)).collect(), None)
             }
             Some(()) = running.next() => continue,
         };

@@ -18,9 +18,7 @@ impl Unacknowledged {
     /// Reads this node's replicas.
     pub(crate) fn read(core: &Core) -> Result<Self, Failure> {
         let mut groups = Vec::new();
-        for name in core.shards.iter().flat_map(|shard| shard.store().record_keys()) {
-            let Some(stored) = record::local(core, &name) else { continue };
-            let mut group = record::decode(&name, stored)?;
+        for (_, mut group) in record::all(core)? {
             // After a restore, the positions may name other events until a coordinator has rewound them.
             if group.cluster_id != core.identity.cluster_id.as_bytes()[..] {
                 (group.finished, group.holds) = Default::default();

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::is_present_state;
 use crate::access::sha256_hex;
+use crate::consume::undeleted::groups_that_may_lack;
 use crate::core::Core;
 use crate::core::audit::{self, Author};
 use crate::error::rpc_error::from_store_error;
@@ -129,8 +130,13 @@ impl Call<'_> {
             let head = shard.head(&self.id).await?;
             self.check_exists(&head)?;
             let (from, to) = (SequenceNumber(first.max(head.removed_to.0 + 1)), head.deleted_to);
-            let nothing =
-                v1::UndeleteResponse { from: 0, to: 0, removed_to: head.removed_to.to_wire(), revisions: head.revisions };
+            let nothing = v1::UndeleteResponse {
+                from: 0,
+                to: 0,
+                removed_to: head.removed_to.to_wire(),
+                revisions: head.revisions,
+                groups: Vec::new(),
+            };
             if from > to {
                 return Ok(nothing);
             }
@@ -138,7 +144,10 @@ impl Call<'_> {
             let detail = format!("events {from} to {to}");
             let undelete = Revision::Undelete { from, to, is_guarded: shard.is_upgraded() };
             if request.dry_run || self.revise(&head, undelete, "journal undelete", &detail).await? {
-                return Ok(v1::UndeleteResponse { from: from.to_wire(), to: to.to_wire(), ..nothing });
+                // The undelete may be stored, which any other failure would deny.
+                let groups = groups_that_may_lack(self.core, &self.id, (from, to), self.deadline).await;
+                let groups = groups.map_err(|failure| Failure::unknown(failure.message))?;
+                return Ok(v1::UndeleteResponse { from: from.to_wire(), to: to.to_wire(), groups, ..nothing });
             }
         }
     }

@@ -69,7 +69,10 @@ impl Cluster for ClusterService {
 
     async fn finish_upgrade(&self, request: Request<v1::FinishUpgradeRequest>) -> Result<Response<v1::ChangeResponse>, Status> {
         let deadline = deadline(&self.core, request.metadata());
-        let outcome = async { upgrade::finish(&self.core, &author(&self.core, &request)?, deadline).await }.await;
+        let outcome = async {
+            upgrade::finish(&self.core, request.get_ref().revoke_groups, &author(&self.core, &request)?, deadline).await
+        }
+        .await;
         respond(&self.core, "Cluster/FinishUpgrade", outcome)
     }
 }

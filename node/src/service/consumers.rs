@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Framed, author, caller, deadline, respond, respond_with_stream};
 use crate::access::Caller;
-use crate::consume::groups;
+use crate::consume::{groups, undeleted};
 use crate::core::Core;
 use crate::core::audit::time_text;
 use crate::error::rpc_error;
@@ -74,6 +74,21 @@ impl Consumers for ConsumersService {
         let change = groups::manage(&self.core, &skip.group, Some(Action::Skip(skip.clone())), deadline);
         let detail = format!("event {} in group {}", skip.sequence_number, skip.group);
         respond(&self.core, "Consumers/Skip", self.audited(&request, "consumer skip", &skip.persistence_id, detail, change).await)
+    }
+
+    async fn redeliver(&self, request: Request<v1::RedeliverRequest>) -> Result<Response<v1::GroupChanged>, Status> {
+        let (deadline, redeliver) = (deadline(&self.core, request.metadata()), request.get_ref());
+        let change = undeleted::redeliver(&self.core, redeliver, deadline);
+        let (id, detail) = (&redeliver.persistence_id, format!("from event {} in group {}", redeliver.from, redeliver.group));
+        respond(&self.core, "Consumers/Redeliver", self.audited(&request, "consumer redeliver", id, detail, change).await)
+    }
+
+    async fn set_paused(&self, request: Request<v1::SetPausedRequest>) -> Result<Response<v1::GroupChanged>, Status> {
+        let (deadline, pause) = (deadline(&self.core, request.metadata()), request.get_ref());
+        let (action, detail) =
+            (if pause.paused { "consumer pause" } else { "consumer resume" }, format!("group {}", pause.group));
+        let change = groups::set_paused(&self.core, pause, deadline);
+        respond(&self.core, "Consumers/SetPaused", self.audited(&request, action, "", detail, change).await)
     }
 
     async fn delete(&self, request: Request<v1::DeleteGroupRequest>) -> Result<Response<v1::GroupChanged>, Status> {

@@ -32,6 +32,8 @@ pub struct MemorySettings {
     /// quarter for commands in flight, and half for responses. Requests beyond it are rejected with a retry delay, and readers
     /// wait their turn. At least 64 MiB. Default: 256 MiB.
     pub buffer_bytes_max: usize,
+    /// Total size of the events that all consumer groups have read ahead, in bytes. At least 16 MiB. Default: 64 MiB.
+    pub consumer_bytes_max: usize,
     /// Total size of the memtables and of the caches of chunks, blocks and heads, in bytes. See [`Settings::store_memory`]. At least 16 MiB.
     /// Default: none, which uses the sizes in `storage`. `cairn node` derives one from the machine's memory.
     pub store_bytes: Option<usize>,
@@ -43,7 +45,7 @@ pub struct MemorySettings {
 
 impl Default for MemorySettings {
     fn default() -> Self {
-        Self { buffer_bytes_max: 256 * MIB, store_bytes: None, available_bytes: None }
+        Self { buffer_bytes_max: 256 * MIB, consumer_bytes_max: 64 * MIB, store_bytes: None, available_bytes: None }
     }
 }
 

@@ -258,6 +258,7 @@ impl Settings {
         problems.at_least("limits.in_flight_bytes_max", limits.in_flight_bytes_max as u64, 8 * 1024 * 1024);
         // One connection's part of each share must fit the largest message.
         problems.at_least("memory.buffer_bytes_max", self.memory.buffer_bytes_max as u64, 64 * 1024 * 1024);
+        problems.at_least("memory.consumer_bytes_max", self.memory.consumer_bytes_max as u64, 16 * 1024 * 1024);
         if let Some(bytes) = self.memory.store_bytes {
             problems.at_least("memory.store_bytes", bytes as u64, super::memory::STORE_BYTES_MIN as u64);
         }

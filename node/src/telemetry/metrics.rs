@@ -21,13 +21,16 @@ const COMMANDS_BUCKETS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0
 /// The name, help text and value of a gauge of each consumer group.
 type GroupGauge = (&'static str, &'static str, fn(&ConsumerGroup) -> f64);
 
-const GROUP_GAUGES: [GroupGauge; 6] = [
+const GROUP_GAUGES: [GroupGauge; 7] = [
     ("cairn_consumer_lag_events", "Matching events that the group has not acknowledged.", |group| group.lag_events as f64),
     ("cairn_consumer_lag_seconds", "Age of the group's oldest unacknowledged event.", |group| group.lag_millis as f64 / 1e3),
     ("cairn_consumer_members", "Connected members of the group.", |group| group.members.len() as f64),
     ("cairn_consumer_parked_ids", "Persistence ids whose events wait for an operator.", |group| group.parked.len() as f64),
     ("cairn_consumer_stopped", "1 while the group is stopped at its limit of parked ids.", |group| {
         f64::from(group.state() == GroupState::Stopped)
+    }),
+    ("cairn_consumer_paused", "1 while the group is paused, by an operator or a restore.", |group| {
+        f64::from(group.state() == GroupState::Paused)
     }),
     ("cairn_consumer_deleted_events", "Events deleted before the group could deliver them.", |group| group.deleted_events as f64),
 ];
@@ -64,6 +67,7 @@ pub(crate) struct Metrics {
     pub in_flight_bytes: Gauge,
     pub request_buffer_bytes: IntGauge,
     pub response_buffer_bytes: IntGauge,
+    pub consumer_buffer_bytes: IntGauge,
     pub sync_duration: Histogram,
     pub sync_bytes: IntCounter,
     pub recovery_duration: Gauge,
@@ -149,6 +153,8 @@ impl Metrics {
             in_flight_commands: node.gauge("cairn_in_flight_commands", "Commands awaiting a response."),
             in_flight_bytes: node.gauge("cairn_in_flight_bytes", "Total size of the commands awaiting a response."),
             request_buffer_bytes: node.int_gauge("cairn_request_buffer_bytes", "Memory of the requests being received."),
+            consumer_buffer_bytes: node
+                .int_gauge("cairn_consumer_buffer_bytes", "Memory of the events that consumer groups have read ahead."),
             response_buffer_bytes: node
                 .int_gauge("cairn_response_buffer_bytes", "Memory of the responses being read or awaiting sending."),
             sync_duration: node.histogram("cairn_sync_duration_seconds", "Latency of a WAL fsync.", &DURATION_BUCKETS),

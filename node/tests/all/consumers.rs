@@ -29,9 +29,22 @@ pub async fn create(cluster: &Cluster, settings: GroupSettings) {
     eventually("the group is created", async || consumers(cluster, 1).create(request.clone()).await.ok()).await;
 }
 
-async fn until(cluster: &Cluster, what: &str, holds: impl Fn(&v1::ConsumerGroup) -> bool) -> v1::ConsumerGroup {
+pub async fn until(cluster: &Cluster, what: &str, holds: impl Fn(&v1::ConsumerGroup) -> bool) -> v1::ConsumerGroup {
     let list = async || consumers(cluster, cluster.running()[0]).list(v1::ListGroupsRequest::default()).await.ok();
     eventually(what, async || list().await?.into_inner().groups.pop().filter(&holds)).await
+}
+
+pub async fn set_paused(cluster: &Cluster, paused: bool) {
+    let request = v1::SetPausedRequest { group: GROUP.to_owned(), paused };
+    eventually("it is paused or resumed", async || consumers(cluster, 1).set_paused(request.clone()).await.ok()).await;
+}
+
+/// Restarts a single node, once its coordinator has stored what it knows.
+async fn restart(cluster: &mut Cluster) {
+    let nothing = v1::RetryParkedRequest { group: GROUP.to_owned(), persistence_id: "no such id".to_owned() };
+    consumers(cluster, 1).retry(nothing).await.expect("is answered after a save");
+    cluster.kill(1);
+    cluster.start_all().await;
 }
 
 pub async fn until_finished(cluster: &Cluster) -> v1::ConsumerGroup {
@@ -56,7 +69,7 @@ impl Member {
         eventually("the member joins", async || Self::try_join(cluster, node, join.clone()).await.ok()).await
     }
 
-    async fn next(&mut self) -> Result<v1::ConsumeResponse, Status> {
+    pub async fn next(&mut self) -> Result<v1::ConsumeResponse, Status> {
         let batch = async {
             loop {
                 match self.batches.message().await?.expect("the stream is open") {
@@ -318,9 +331,9 @@ async fn buffered_events_are_delivered_as_they_are_repaired() {
 }
 
 #[tokio::test]
-async fn lag_of_a_retried_id_is_partial_and_its_deleted_events_are_counted() {
+async fn deleted_events_of_a_parked_id_are_counted_across_a_restart() {
     for tag in ["", "red"] {
-        let cluster = Cluster::bootstrap_stable(1, 1).await;
+        let mut cluster = Cluster::bootstrap_stable(1, 1).await;
         create(&cluster, GroupSettings { tag: tag.to_owned(), attempts_max: 1, ..GroupSettings::default() }).await;
         write(&cluster, "bad", [tagged(1), tagged(2)]).await;
         write(&cluster, "good", [tagged(1)]).await;
@@ -332,19 +345,152 @@ async fn lag_of_a_retried_id_is_partial_and_its_deleted_events_are_counted() {
         assert_eq!((group.parked[0].sequence_number, group.parked[0].last_sequence_number), (1, 2));
         member.leave().await;
         write(&cluster, "bad", [tagged(3), tagged(4)]).await;
-        // Without members, the group reads nothing while this event is in its buffer.
         until(&cluster, "the later events are passed", |group| group.positions == [5]).await;
         write(&cluster, "good", [tagged(2)]).await;
-        until(&cluster, "the event is buffered", |group| group.lag_millis > 0).await;
+        until(&cluster, "the event lags", |group| group.lag_millis > 0).await;
+        restart(&mut cluster).await;
         delete(&cluster, "bad", 3, true).await;
+        until(&cluster, "they are counted", |group| group.deleted_events == 3).await;
 
         let retry = v1::RetryParkedRequest { group: GROUP.to_owned(), persistence_id: String::new() };
         consumers(&cluster, 1).retry(retry).await.expect("responds");
-        assert!(until(&cluster, "it is released", |group| group.parked.is_empty()).await.lag_is_partial);
+        assert_eq!(until(&cluster, "it is released", |group| group.parked.is_empty()).await.lag_events, 2);
         let mut member = Member::join(&cluster, 1, 0).await;
         assert_eq!(member.take(2).await, seen([("bad", &[4]), ("good", &[2])]), "tag {tag:?}");
         assert_eq!(until_finished(&cluster).await.deleted_events, 3, "tag {tag:?}");
     }
+}
+
+#[tokio::test]
+async fn figures_without_members_are_true_after_deletions_and_a_restart() {
+    for (tag, permanent, restarts_first) in [("", true, true), ("red", true, true), ("red", false, false), ("", false, false)] {
+        let mut cluster = Cluster::bootstrap_stable(1, 1).await;
+        create(&cluster, GroupSettings { tag: tag.to_owned(), ..GroupSettings::default() }).await;
+        write(&cluster, "kept", (1..=5).map(tagged)).await;
+        write(&cluster, "pruned", (1..=95).map(tagged)).await;
+        until(&cluster, "they lag", |group| group.lag_events == 100).await;
+        if restarts_first {
+            restart(&mut cluster).await;
+        }
+        delete(&cluster, "pruned", 90, permanent).await;
+        if !restarts_first {
+            restart(&mut cluster).await;
+        }
+        until(&cluster, "they leave the lag", |group| (group.lag_events, group.deleted_events) == (10, 90)).await;
+        restart(&mut cluster).await;
+        Member::join(&cluster, 1, 0).await.take(10).await;
+        let group = until(&cluster, "it has no member", |group| group.members.is_empty()).await;
+        assert_eq!(group.deleted_events, 90, "tag {tag:?}, permanent: {permanent}");
+    }
+}
+
+#[tokio::test]
+async fn events_that_a_member_has_left_in_the_buffer_leave_the_lag_when_they_are_deleted() {
+    let mut cluster = Cluster::bootstrap_stable(1, 1).await;
+    create(&cluster, GroupSettings::default()).await;
+    write(&cluster, "a", [event(1, b"x")]).await;
+    write(&cluster, "b", (1..=3).map(tagged)).await;
+    let mut member = Member::join(&cluster, 1, 0).await;
+    member.next().await.expect("is delivered");
+    member.leave().await;
+    delete(&cluster, "b", 3, true).await;
+    until(&cluster, "they leave the lag", |group| (group.lag_events, group.deleted_events) == (1, 3)).await;
+    restart(&mut cluster).await;
+    let mut member = Member::join(&cluster, 1, 0).await;
+    assert_eq!(member.take(1).await, seen([("a", &[1])]));
+    assert_eq!(until_finished(&cluster).await.deleted_events, 3);
+}
+
+#[tokio::test]
+async fn slow_groups_share_one_budget_and_leave_room_for_another() {
+    const BUDGET: usize = 16 << 20;
+    let cluster = Cluster::with_settings(1, 1, |settings| settings.memory.consumer_bytes_max = BUDGET).await;
+    for number in 0..200 {
+        write(&cluster, &number.to_string(), [event(1, &[7; 50_000])]).await;
+    }
+    let mut slow = Vec::new();
+    for group in (0..24).map(|number| format!("slow{number}")) {
+        let request = v1::CreateGroupRequest { group: group.clone(), settings: None, start: None };
+        consumers(&cluster, 1).create(request).await.expect("creates");
+        let mut member = Member::try_join(&cluster, 1, Join { group, window: 1, ..Join::default() }).await.expect("joins");
+        member.next().await.expect("is delivered");
+        slow.push(member);
+    }
+    create(&cluster, GroupSettings::default()).await;
+    assert_eq!(Member::join(&cluster, 1, 0).await.take(200).await.len(), 200);
+    let metrics = http(&cluster, 1, &get("/metrics")).await;
+    let bytes = metrics.lines().find_map(|line| line.strip_prefix("cairn_consumer_buffer_bytes ")?.parse::<usize>().ok());
+    assert!(bytes.is_some_and(|bytes| (BUDGET / 4..=BUDGET).contains(&bytes)), "{bytes:?}");
+}
+
+#[tokio::test]
+async fn pause_is_announced_and_survives_a_seek_and_a_restart() {
+    let mut cluster = Cluster::bootstrap_stable(1, 1).await;
+    create(&cluster, GroupSettings::default()).await;
+    let mut member = Member::join(&cluster, 1, 0).await;
+    set_paused(&cluster, true).await;
+    write(&cluster, "a", [event(1, b"x")]).await;
+    let notice =
+        eventually("it is told", async || Some(member.batches.message().await.ok()??.paused).filter(|text| !text.is_empty()));
+    assert!(notice.await.contains("`cairn consumer resume billing`"));
+    let to = Some(v1::GroupStart { kind: Some(group_start::Kind::Beginning(true)) });
+    consumers(&cluster, 1).seek(v1::SeekGroupRequest { group: GROUP.to_owned(), to }).await.expect("moves");
+    cluster.kill(1);
+    cluster.start_all().await;
+    let mut member = Member::join(&cluster, 1, 0).await;
+    let group = until(&cluster, "it lags", |group| group.lag_millis > 0).await;
+    assert_eq!((group.state(), group.members[0].unanswered_batches), (GroupState::Paused, 0));
+    set_paused(&cluster, false).await;
+    assert_eq!(member.take(1).await, seen([("a", &[1])]));
+}
+
+#[tokio::test]
+async fn epoch_rises_when_a_group_is_created_again_and_deleted_groups_take_no_place() {
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
+    let (mut client, mut epoch) = (consumers(&cluster, 1), 0);
+    let request = |group: &str| v1::CreateGroupRequest { group: group.to_owned(), settings: None, start: None };
+    write(&cluster, "a", [event(1, b"x")]).await;
+    for _ in 0..3 {
+        create(&cluster, GroupSettings::default()).await;
+        let batch = Member::join(&cluster, 1, 0).await.next().await.expect("is delivered");
+        assert!(std::mem::replace(&mut epoch, batch.epoch) < batch.epoch);
+        client.delete(v1::DeleteGroupRequest { group: GROUP.to_owned() }).await.expect("deletes");
+    }
+    for number in 0..cairn_machine::limits::RECORDS_MAX {
+        client.create(request(&number.to_string())).await.expect("creates");
+    }
+    assert_eq!(reason(client.create(request(GROUP)).await), Reason::TooMany);
+}
+
+#[tokio::test]
+async fn undelete_names_the_groups_that_have_passed_the_events_and_they_can_get_them() {
+    let cluster = Cluster::bootstrap_stable(1, 2).await;
+    let cairn = cairn_testkit::client_of(cluster.node(1)).await;
+    write(&cluster, "a", [tagged(1), tagged(2)]).await;
+    write(&cluster, "a", [tagged(3)]).await;
+    write(&cluster, "b", [tagged(1)]).await;
+    delete(&cluster, "a", 2, false).await;
+    create(&cluster, GroupSettings { tag: "red".to_owned(), ..GroupSettings::default() }).await;
+    for (group, tag, prefix) in [("other-tag", "blue", ""), ("other-prefix", "", "b")] {
+        let new = cairn_client::NewGroup {
+            tag: Some(tag.to_owned()).filter(|tag| !tag.is_empty()),
+            prefix: prefix.to_owned(),
+            ..Default::default()
+        };
+        cairn.group(group).create(new).await.expect("creates");
+    }
+    let mut member = Member::join(&cluster, 1, 0).await;
+    assert_eq!(member.take(2).await, seen([("a", &[3]), ("b", &[1])]));
+    member.leave().await;
+    cairn.group(GROUP).retry_all().await.expect("is answered after a save");
+
+    let undelete = v1::UndeleteRequest { persistence_id: "a".to_owned(), from: 1, ..Default::default() };
+    assert_eq!(cairn.maintenance().undelete(undelete).await.expect("undeletes").groups, [GROUP]);
+    let redeliver = async |group: &str, from| cairn.group(group).redeliver("a", cairn_machine::SequenceNumber(from)).await;
+    assert!(matches!(redeliver(GROUP, 4).await, Err(cairn_client::Error::NotFound { .. })));
+    assert!(matches!(redeliver("other-prefix", 1).await, Err(cairn_client::Error::Invalid { .. })));
+    redeliver(GROUP, 2).await.expect("holds the id");
+    assert_eq!(Member::join(&cluster, 1, 0).await.take(3).await, seen([("a", &[1, 2, 3])]));
 }
 
 #[tokio::test]

@@ -120,7 +120,7 @@ async fn writers_of_the_old_cluster_are_fenced_with_or_without_an_epoch() {
 }
 
 #[tokio::test]
-async fn consumer_group_is_rewound_with_the_events_and_skips_no_new_one() {
+async fn consumer_group_is_paused_and_rewound_and_new_events_get_new_keys() {
     let root = tempfile::tempdir().expect("a temporary directory");
     let dir = |name: &str| root.path().join(name);
     let mut old = single_node_in(&dir("old")).await;
@@ -132,13 +132,24 @@ async fn consumer_group_is_rewound_with_the_events_and_skips_no_new_one() {
     old.start_all().await;
     append_to_all(&client(&old).await, "lost").await;
     Member::join(&old, 1, 0).await.take(JOURNALS.len()).await;
+    let old_epoch = consumers::until(&old, "it is described", |_| true).await.epoch;
     old.stop(1).await;
 
+    assert_eq!(restored.groups.len(), 1);
     let new = start(&restored).await;
-    append_to_all(&client(&new).await, "new").await;
-    let (mut member, mut highest) = (Member::join(&new, 1, 0).await, consumers::Seen::new());
-    while !JOURNALS.iter().all(|id| highest.get(*id).is_some_and(|numbers| numbers.ends_with(&[2]))) {
-        highest.extend(member.take(1).await);
+    let cairn = client(&new).await;
+    append_to_all(&cairn, "new").await;
+    assert_eq!(consumers::until(&new, "it is described", |_| true).await.pause_reason(), v1::PauseReason::Restore);
+    consumers::set_paused(&new, false).await;
+    let (mut member, mut new_events) = (cairn.consume("billing").start().await.expect("joins"), 0);
+    while new_events < JOURNALS.len() {
+        let batch = member.next().await.expect("is delivered").expect("a batch");
+        for (key, stored) in batch.journals.iter().flat_map(|journal| journal.keyed_events()) {
+            let is_new = stored.event.sequence_number.0 == 2;
+            assert!((key.generation > 0) == is_new && batch.epoch > old_epoch, "{key:?}");
+            new_events += usize::from(is_new);
+        }
+        batch.ack();
     }
     assert_eq!(consumers::until_finished(&new).await.deleted_events, 0);
 }

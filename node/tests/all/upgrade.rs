@@ -48,7 +48,7 @@ async fn versions(cluster: &Cluster, node: u64) -> Vec<u32> {
 }
 
 async fn finish(cluster: &Cluster, node: u64) -> Result<Vec<String>, Status> {
-    Ok(cluster.admin(node).finish_upgrade(v1::FinishUpgradeRequest {}).await?.into_inner().steps)
+    Ok(cluster.admin(node).finish_upgrade(v1::FinishUpgradeRequest::default()).await?.into_inner().steps)
 }
 
 /// Sends a command of state machine version 3.
@@ -97,7 +97,7 @@ async fn only_an_operator_ends_the_rollback_and_only_with_every_member_upgraded(
     assert_eq!(trail(&cairn).await, ["journal undelete a: events 1 to 1", "journal delete-to a: events 1 to 1"]);
     assert!(versions(&cluster, 1).await.iter().all(|version| *version <= 2));
 
-    assert_eq!(cairn.cluster().finish_upgrade().await.unwrap().len(), 2);
+    assert_eq!(cairn.cluster().finish_upgrade(false).await.unwrap().len(), 2);
     assert_eq!(trail(&cairn).await[0], "cluster finish-upgrade : state machine version 3");
     // The version is in the log, so it outlasts a restart and needs no report from a member that is down.
     (1..=3).for_each(|node| cluster.kill(node));

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use cairn_api::command_line::{shell_quoted, with_values};
 use cairn_node::internals::times;
 use clap::Args;
 
 use crate::client::credentials::Credentials;
 use crate::context;
-use crate::output::{Format, shell_quoted};
+use crate::output::Format;
 use crate::text::values;
 
 /// The client addresses of `cairn dev`.
@@ -111,9 +112,7 @@ impl GlobalOptions {
             }
             _ => String::new(),
         };
-        let separator = if values.iter().any(|value| value.starts_with('-')) { " --" } else { "" };
-        let values = String::from_iter(values.iter().map(|value| format!(" {}", shell_quoted(value))));
-        format!("cairn{cluster} {command}{separator}{values}")
+        format!("cairn{cluster} {}", with_values(command, values))
     }
 
     /// Describes the endpoints for connection errors, with a hint on how to change them.

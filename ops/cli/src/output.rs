@@ -145,12 +145,6 @@ pub fn escape_lines(text: &str) -> Cow<'_, str> {
     escape(text, |c| c != '\n' && is_unsafe(c), |c| c.escape_default().to_string())
 }
 
-/// Quotes a word for a POSIX shell, if it needs it.
-pub fn shell_quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=,@+".contains(c));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
-}
-
 /// Escapes the unsafe characters that JSON allows in a string.
 pub fn escape_json(json: &str) -> Cow<'_, str> {
     // Exports pass through here. Each of those characters starts with one of these bytes.
@@ -178,6 +172,8 @@ fn escape(text: &str, is_escaped: impl Fn(char) -> bool, escaped: impl Fn(char) 
 
 #[cfg(test)]
 mod tests {
+    use cairn_api::command_line::shell_quoted;
+
     use super::*;
 
     #[test]

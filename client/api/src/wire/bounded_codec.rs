@@ -134,6 +134,7 @@ as_generated! {
     LocationRequest, LocationResponse,
     ConsumeRequest, ConsumeResponse, CreateGroupRequest, CreateGroupResponse, DeleteGroupRequest, GroupChanged, ListGroupsRequest,
     ListGroupsResponse, RetryParkedRequest, RetryParkedResponse, SeekGroupRequest, SkipEventRequest, UpdateGroupRequest,
+    RedeliverRequest, SetPausedRequest,
     PruneRequest, PruneResponse, StatsRequest, StatsResponse, InspectRequest, InspectResponse, RepairRequest, RepairResponse,
     UndeleteRequest, UndeleteResponse, DeleteRequest, DeleteResponse, FinishUpgradeRequest, ListAuditRequest, ListAuditResponse,
 }

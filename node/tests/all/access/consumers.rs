@@ -1,4 +1,4 @@
-//! A member needs its group's name and all its events. A listing shows no id or error beyond the caller's grants.
+//! A member needs a grant for its group and all its events. A listing shows no id or error beyond the caller's grants.
 
 use cairn_api::v1::consume_request::{Fail, Join, Kind};
 use cairn_api::v1::{self, Reason};
@@ -8,8 +8,9 @@ use prost::Message;
 use super::{Call, ROOT, Secured, framed, policy};
 
 const PRINCIPALS: &[(&str, &str)] = &[
-    ("member", "read = ['billing', 'order|']"),
-    ("only_name", "read = ['billing', 'order|1']"),
+    ("member", "consume = ['bill*']\nread = ['order|']"),
+    ("only_name", "consume = ['billing']\nread = ['order|1']"),
+    ("reader", "consume = ['bill', 'billing2']\nread = ['']"),
     ("only_events", "read = ['order|']"),
     ("monitor", "roles = ['monitor']"),
 ];
@@ -29,6 +30,8 @@ async fn group_is_consumed_and_shown_only_within_the_grants() {
     for token in ["only_name", "only_events"] {
         assert_eq!(secured.unary::<()>(token, "Consumers/Consume", &join).await.unwrap_err().reason(), Reason::Denied);
     }
+    let refusal = secured.unary::<()>("reader", "Consumers/Consume", &join).await.unwrap_err().message;
+    assert!(refusal.contains(r#"`consume = ["bill", "billing2", "billing"]` under `[principals.reader]`"#), "{refusal}");
 
     let (answers, call) = Call::start(secured.cluster.channel(1), Some("member"), "cairn.v1.Consumers/Consume");
     answers.send(framed(&join.encode_to_vec())).unwrap();
@@ -52,6 +55,6 @@ async fn group_is_consumed_and_shown_only_within_the_grants() {
         assert_eq!([page.contains("that you may see has this name"), page.contains("create")], [!shows_group, false], "{page}");
     }
 
-    secured.apply(&policy(&[("member", "read = ['billing']")])).await;
+    secured.apply(&policy(&[("member", "read = ['']")])).await;
     assert_eq!(eventually("the stream ends", async || call.next::<()>().await.err()).await.reason(), Reason::Denied);
 }

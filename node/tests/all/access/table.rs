@@ -14,6 +14,7 @@ use super::{Call, ROOT, Secured, policy};
 const PRINCIPALS: &[(&str, &str)] = &[
     ("nothing", ""),
     ("reader", "read = ['app|']"),
+    ("member", "read = ['app|']\nconsume = ['app|group']"),
     ("writer", "write = ['app|']"),
     ("importer", "import = ['app|']"),
     ("deleter", "delete = ['app|']"),
@@ -36,12 +37,13 @@ enum Allowed {
     Only(&'static [&'static str]),
 }
 
-const READ: Allowed = Allowed::Only(&["reader", "writer", "importer", "wide_reader", "wide_writer"]);
+const READ: Allowed = Allowed::Only(&["reader", "member", "writer", "importer", "wide_reader", "wide_writer"]);
 const WRITE: Allowed = Allowed::Only(&["writer", "importer", "wide_writer"]);
 const IMPORT: Allowed = Allowed::Only(&["importer"]);
 const DELETE: Allowed = Allowed::Only(&["deleter"]);
 /// These streams are filtered instead.
-const READ_ANYWHERE: Allowed = Allowed::Only(&["reader", "writer", "importer", "wide_reader", "wide_writer", "neighbour"]);
+const READ_ANYWHERE: Allowed =
+    Allowed::Only(&["reader", "member", "writer", "importer", "wide_reader", "wide_writer", "neighbour"]);
 const BACKUP: Allowed = Allowed::Only(&["backup"]);
 const ADMIN: Allowed = Allowed::Only(&["admin"]);
 
@@ -107,13 +109,15 @@ fn table(id: &str) -> Vec<Row> {
         row("Sources/Pin", None, ADMIN, ()),
         row("Sources/List", None, READ_ANYWHERE, ()),
         row("Sources/Convert", None, READ_ANYWHERE, ()),
-        row("Consumers/Consume", None, READ, v1::ConsumeRequest { kind: Some(v1::consume_request::Kind::Join(join)) }),
+        row("Consumers/Consume", None, Allowed::Only(&["member"]), v1::ConsumeRequest { kind: Some(v1::consume_request::Kind::Join(join)) }),
         row("Consumers/List", None, AnyPrincipal, ()),
         row("Consumers/Create", None, ADMIN, ()),
         row("Consumers/Update", None, ADMIN, ()),
         row("Consumers/Seek", None, ADMIN, ()),
         row("Consumers/Retry", None, ADMIN, ()),
         row("Consumers/Skip", None, ADMIN, ()),
+        row("Consumers/Redeliver", None, ADMIN, ()),
+        row("Consumers/SetPaused", None, ADMIN, ()),
         row("Consumers/Delete", None, ADMIN, ()),
         row("Maintenance/Stats", None, READ, v1::StatsRequest { persistence_id_prefix: "app|".into(), ..Default::default() }),
         row("Maintenance/Stats", None, READ_ANYWHERE, ()),

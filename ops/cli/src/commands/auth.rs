@@ -66,9 +66,17 @@ struct Grants {
     /// Allow deleting their events and snapshots.
     #[arg(long, value_name = "PREFIX", value_parser = prefix)]
     delete: Vec<String>,
+    /// Allow joining this consumer group.
+    #[arg(long, value_name = "GROUP", value_parser = group)]
+    consume: Vec<String>,
     /// Grant monitor, backup or admin.
     #[arg(long = "role", value_name = "ROLE", value_delimiter = ',', value_parser = ["monitor", "backup", "admin"], hide_possible_values = true)]
     roles: Vec<String>,
+}
+
+fn group(text: &str) -> Result<String, &'static str> {
+    let is_valid = !text.is_empty() && !text.strip_suffix('*').unwrap_or(text).contains('*');
+    is_valid.then(|| text.to_owned()).ok_or("expected the name of a group, or its start and a `*`")
 }
 
 fn name(text: &str) -> Result<String, &'static str> {
@@ -101,13 +109,14 @@ struct Entry<'a> {
 impl Entry<'_> {
     /// Begins with an empty line, in case the file that it is appended to does not end with a line break.
     fn toml_lines(&self) -> Vec<String> {
-        let Grants { read, write, import, delete, roles } = self.grants;
+        let Grants { read, write, import, delete, consume, roles } = self.grants;
         let lists = [
             ("tokens", &self.tokens[..]),
             ("read", read),
             ("write", write),
             ("import", import),
             ("delete", delete),
+            ("consume", consume),
             ("roles", roles),
         ];
         let lists = lists.into_iter().filter(|(_, list)| !list.is_empty());

@@ -90,7 +90,11 @@ pub enum ClusterCommand {
     #[command(after_help = "Run it once every node has the new release, and you mean to keep it. Until\n\
                             then, the nodes store only what the previous release reads.")]
     #[command(arg = audit::reason())]
-    FinishUpgrade,
+    FinishUpgrade {
+        /// Go on even if principals lose consumer groups.
+        #[arg(long)]
+        revoke_groups: bool,
+    },
 }
 
 /// The steps that a cluster change performed.
@@ -108,7 +112,7 @@ pub async fn run(command: &ClusterCommand, options: &GlobalOptions) -> anyhow::R
         ClusterCommand::Status { check } => return status::run(*check, options).await,
         ClusterCommand::Purge { dry_run: true } => return purge::dry_run(options).await,
         ClusterCommand::Purge { dry_run: false } => return purge::run(options).await,
-        ClusterCommand::FinishUpgrade => connected(options).await?.finish_upgrade().await?,
+        ClusterCommand::FinishUpgrade { revoke_groups } => connected(options).await?.finish_upgrade(*revoke_groups).await?,
         ClusterCommand::Add { peer_address } => {
             let cluster = connected(options).await?;
             join_progress::show_during("add", cluster.add(peer_address.as_str()), options).await?

@@ -77,6 +77,30 @@ pub enum ConsumerCommand {
         #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..=SequenceNumber::MAX.0))]
         number: Option<u64>,
     },
+    /// Deliver one id's events again, as after an undelete.
+    #[command(arg = audit::reason())]
+    Redeliver {
+        /// Group name.
+        name: String,
+        /// Persistence id.
+        persistence_id: String,
+        /// Start with the atomic write that has this event.
+        #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u64).range(1..=SequenceNumber::MAX.0))]
+        from: u64,
+    },
+    /// Stop delivering. The members stay connected.
+    #[command(after_help = "The members finish the batches that they have; `show` counts those.")]
+    #[command(arg = audit::reason())]
+    Pause {
+        /// Group name.
+        name: String,
+    },
+    /// Deliver again, after a pause or a restore.
+    #[command(arg = audit::reason())]
+    Resume {
+        /// Group name.
+        name: String,
+    },
     /// Delete a group with its progress.
     #[command(after_help = "This cannot be undone. The group's members stop. No event is deleted.")]
     #[command(arg = audit::reason())]
@@ -179,6 +203,20 @@ pub async fn run(command: &ConsumerCommand, options: &GlobalOptions) -> anyhow::
         }
         ConsumerCommand::Skip { name, persistence_id, number } => {
             skip(&group(name).await?, name, persistence_id, *number, options).await
+        }
+        ConsumerCommand::Redeliver { name, persistence_id, from } => {
+            group(name).await?.redeliver(persistence_id, SequenceNumber(*from)).await?;
+            let line = format!("Group {name} gets the events of {persistence_id} from {from} on again.");
+            options.output.record_or_lines(&json!({"name": name, "persistence_id": persistence_id, "from": from}), &[line])
+        }
+        ConsumerCommand::Pause { name } => {
+            group(name).await?.pause().await?;
+            let line = format!("Paused group {name}. To continue, run `{}`.", options.suggest("consumer resume", &[name]));
+            options.output.record_or_lines(&json!({"name": name, "paused": true}), &[line])
+        }
+        ConsumerCommand::Resume { name } => {
+            group(name).await?.resume().await?;
+            options.output.record_or_lines(&json!({"name": name, "paused": false}), &[format!("Resumed group {name}.")])
         }
         ConsumerCommand::Rm { name } => {
             match group(name).await?.delete().await {

@@ -4,12 +4,12 @@
 //! - A table that resembles persistence data and has rows is copied, or a flag leaves it out.
 //! - The data partitions of R2DBC are chosen together, because they are one table with one order.
 
+use cairn_api::command_line::shell_quoted;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 
 use super::schema::{Layout, Role, Table};
 use crate::exit::ExitError;
-use crate::output::shell_quoted;
 
 /// The tables to copy, where their columns alone do not tell.
 #[derive(Debug, Default, Args)]

@@ -15,7 +15,7 @@ use anyhow::Context;
 use futures::FutureExt;
 use futures::future::FusedFuture;
 use rustix::fs::Access;
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, ChildStderr, Command};
@@ -32,6 +32,7 @@ const ERROR_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const OUTPUT_CHECK_TIMEOUT: Duration = Duration::from_millis(5);
 /// The time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A program and its arguments.
 pub(super) struct Program<'a> {
@@ -142,24 +143,42 @@ impl Process {
         Ok((!is_read).then(|| "exit code 0, but the command did not read its standard input to the end".to_owned()))
     }
 
-    /// Asks the command to stop, and kills it if it does not.
+    /// Asks every process of the command to stop, and kills those that do not.
     pub(super) async fn stop(mut self) {
-        self.signal(Signal::TERM);
-        drop(tokio::time::timeout(STOP_TIMEOUT, self.child.wait()).await);
+        let Some(group) = self.group() else { return };
+        let _ = kill_process_group(group, Signal::TERM);
+        // The id of a process group is not reused while any of its processes exists.
+        let ended = async {
+            drop(self.child.wait().await);
+            while test_kill_process_group(group).is_ok() {
+                tokio::time::sleep(STOP_POLL_INTERVAL).await;
+            }
+        };
+        let mut killer = Killer(Some(group));
+        if tokio::time::timeout(STOP_TIMEOUT, ended).await.is_ok() {
+            killer.0 = None;
+        }
     }
 
-    /// Does nothing once the process is reaped, because its id can then be reused.
-    fn signal(&self, signal: Signal) {
-        if let Some(group) = self.child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-            // It may have exited meanwhile.
-            let _ = kill_process_group(group, signal);
-        }
+    /// `None` once the process is reaped, because its id can then be reused.
+    fn group(&self) -> Option<Pid> {
+        Pid::from_raw(self.child.id()?.cast_signed())
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        self.signal(Signal::KILL);
+        drop(Killer(self.group()));
+    }
+}
+
+/// Kills a process group when it is dropped.
+struct Killer(Option<Pid>);
+
+impl Drop for Killer {
+    fn drop(&mut self) {
+        // It may have exited meanwhile.
+        self.0.into_iter().for_each(|group| _ = kill_process_group(group, Signal::KILL));
     }
 }
 

@@ -7,6 +7,8 @@ use anyhow::{anyhow, bail};
 use cairn_client::v1::{ConsumerGroup, GroupState};
 use cairn_client::{Batch, Cairn, Consumer, Error, Group};
 use clap::{Args, value_parser};
+use serde::Serialize;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -96,7 +98,12 @@ async fn join_and_consume(
         let state = if described.state() == GroupState::Stopped { member.stopped() } else { "consuming until Ctrl-C".to_owned() };
         eprint_line(format_args!("cairn: joined group {}; {state}", arguments.name));
     }
-    let ended = member.consume(&mut consumer).await;
+    let paused = consumer.paused();
+    let ended = tokio::select! {
+        biased;
+        never = announce_pauses(paused), if !arguments.exit_when_idle => match never {},
+        ended = member.consume(&mut consumer) => ended,
+    };
     let left = consumer.leave().await;
     ended?;
     if let (Err(error), 1..) = (left, member.acknowledged) {
@@ -104,6 +111,16 @@ async fn join_and_consume(
     }
     eprint_line(format_args!("cairn: acknowledged {} event(s)", member.acknowledged));
     Ok(())
+}
+
+async fn announce_pauses(mut paused: watch::Receiver<Option<String>>) -> std::convert::Infallible {
+    while let Ok(reason) = paused.wait_for(Option::is_some).await.map(|reason| reason.clone().unwrap_or_default()) {
+        eprint_line(format_args!("cairn: {}", one_line(&reason)));
+        if paused.wait_for(Option::is_none).await.is_ok() {
+            eprint_line(format_args!("cairn: the group is resumed"));
+        }
+    }
+    std::future::pending().await
 }
 
 async fn join(cairn: &Cairn, arguments: &RunArguments) -> Result<Consumer, Error> {
@@ -209,8 +226,8 @@ impl Member<'_> {
             return format!("the member has lost the batch ({reason})");
         }
         format!(
-            "it has outlived the group's ack timeout of {}, so its events will be delivered again; lower --batch, or raise it \
-             with `cairn consumer set --ack-timeout`",
+            "it has outlived the group's ack timeout of {}, so its events will come again in smaller batches; to raise it, \
+             use `cairn consumer set --ack-timeout`",
             humantime::format_duration(self.ack_timeout)
         )
     }
@@ -225,6 +242,8 @@ impl Member<'_> {
             let group = self.group.describe().await?;
             if group.state() == GroupState::Stopped {
                 bail!(self.stopped());
+            } else if let Some(advice) = group.pause_reason().advice(&group.name) {
+                bail!("{} `{}`", advice.why, self.options.suggest(&advice.command, &[]));
             }
             if std::mem::replace(&mut was_idle, is_idle(&group)) && was_idle {
                 if let parked @ 1.. = group.parked.len() {
@@ -252,15 +271,27 @@ fn subject(batch: &Batch) -> String {
     }
 }
 
+/// An event as the command gets it. Its key is `generation` and `position`.
+#[derive(Serialize)]
+struct Line<Event> {
+    #[serde(flatten)]
+    event: Event,
+    generation: i64,
+}
+
 fn json_lines(batch: &Batch, is_keyed: bool) -> anyhow::Result<Vec<u8>> {
     let mut lines = String::new();
-    for (persistence_id, stored) in batch.events() {
+    let events = batch.journals.iter().flat_map(|journal| journal.keyed_events().map(|event| (&journal.persistence_id, event)));
+    for (persistence_id, (key, stored)) in events {
         if is_keyed {
             // Escaped, because an id can contain a tab or a line feed.
             lines += &one_line(persistence_id.as_str());
             lines.push('\t');
         }
-        lines += &escape_json(&serde_json::to_string(&EventView::of(persistence_id, stored.clone()))?);
+        lines += &escape_json(&serde_json::to_string(&Line {
+            event: EventView::of(persistence_id, stored.clone()),
+            generation: key.generation,
+        })?);
         lines.push('\n');
     }
     Ok(lines.into_bytes())

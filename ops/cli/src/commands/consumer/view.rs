@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use cairn_client::v1::{self, GroupState};
+use cairn_api::group::Advice;
+use cairn_client::v1::{self, PauseReason};
 use serde::Serialize;
 
 use crate::global_options::GlobalOptions;
@@ -13,6 +14,7 @@ use crate::output::{Format, Row, line, one_line};
 pub(super) struct GroupView {
     name: String,
     state: &'static str,
+    paused_by: Option<&'static str>,
     tag: Option<String>,
     prefix: String,
     ack_timeout_ms: u64,
@@ -29,7 +31,7 @@ pub(super) struct GroupView {
     parked: Vec<BlockedView>,
     failing: Vec<BlockedView>,
     #[serde(skip)]
-    wire_state: GroupState,
+    advice: Vec<Advice>,
 }
 
 #[derive(Serialize)]
@@ -53,7 +55,12 @@ struct BlockedView {
 
 impl GroupView {
     pub(super) fn of(group: v1::ConsumerGroup) -> Self {
-        let (wire_state, settings) = (group.state(), group.settings.unwrap_or_default());
+        let paused_by = match group.pause_reason() {
+            PauseReason::None => None,
+            PauseReason::Operator => Some("operator"),
+            PauseReason::Restore => Some("restore"),
+        };
+        let (state, advice, settings) = (group.state().text(), group.advice(), group.settings.unwrap_or_default());
         let member = |v1::GroupMember { name, slices, unanswered_batches, acknowledged_events, failed_batches }| MemberView {
             name,
             slices,
@@ -72,13 +79,8 @@ impl GroupView {
         };
         Self {
             name: group.name,
-            state: match wire_state {
-                GroupState::Unspecified => "unknown",
-                GroupState::NoMembers => "no members",
-                GroupState::Running => "running",
-                GroupState::BackingOff => "backing off",
-                GroupState::Stopped => "stopped",
-            },
+            state,
+            paused_by,
             tag: Some(settings.tag).filter(|tag| !tag.is_empty()),
             prefix: settings.persistence_id_prefix,
             ack_timeout_ms: settings.ack_timeout_millis,
@@ -94,7 +96,7 @@ impl GroupView {
             members: group.members.into_iter().map(member).collect(),
             parked: blocked("parked", group.parked),
             failing: blocked("failing", group.failing),
-            wire_state,
+            advice,
         }
     }
 
@@ -131,36 +133,15 @@ impl GroupView {
         }
         section(&self.members)?;
         section(&Vec::from_iter(self.blocked()))?;
-        self.advice(options).iter().try_for_each(|(why, command)| line(format_args!("\n{why}\n  {}", one_line(command))))
-    }
-
-    /// What to do next, and the command for it.
-    fn advice(&self, options: &GlobalOptions) -> Vec<(&'static str, String)> {
-        let mut advice = Vec::new();
-        if self.members.is_empty() {
-            advice
-                .push(("No member is connected. To start one:", options.suggest("consumer run", &[&self.name]) + " -- COMMAND"));
-        }
-        if self.wire_state == GroupState::Stopped {
-            let why = "The group delivers nothing, because it cannot park another id. Fix the cause, and then run:";
-            advice.push((why, options.suggest("consumer retry", &[&self.name])));
-        } else if !self.parked.is_empty() {
-            let why = "The events of a parked id wait, and are not in the lag. Fix the cause, and then run:";
-            advice.push((why, options.suggest("consumer retry", &[&self.name])));
-        }
-        if let Some(first) = self.blocked().next() {
-            let why = if first.last_sequence_number > first.sequence_number {
-                "Any event of an atomic write may be at fault. To give up on its first one only, and deliver the rest of the write:"
-            } else if self.parked.is_empty() && self.wire_state != GroupState::Stopped {
-                "Failing ids are retried, and an outage looks the same. Only if the event itself is at fault, give up on it:"
-            } else {
-                "To give up on an event, and deliver the later ones of its id:"
-            };
-            let number = first.sequence_number.to_string();
-            advice
-                .push((why, options.suggest(&format!("consumer skip --number {number}"), &[&self.name, &first.persistence_id])));
-        }
-        advice
+        self.advice.iter().try_for_each(|Advice { why, command }| {
+            line(format_args!(
+                "
+{}
+  {}",
+                one_line(why),
+                one_line(&options.suggest(command, &[]))
+            ))
+        })
     }
 }
 

@@ -9,8 +9,8 @@ use crate::client::cluster::connect;
 use crate::global_options::GlobalOptions;
 use crate::output::{Format, line, one_line};
 
-pub const UNDELETE_HELP: &str = "Recoveries and new queries see the events again. A subscriber or consumer group\n\
-                                 that passed them meanwhile does not get them.";
+pub const UNDELETE_HELP: &str = "Recoveries and new queries see the events again. A subscriber that passed them\n\
+                                 meanwhile does not. For a consumer group, it prints the command.";
 
 /// Arguments of `cairn journal undelete`.
 #[derive(Debug, Args)]
@@ -33,6 +33,8 @@ struct UndeletedView<'a> {
     from: Option<i64>,
     to: Option<i64>,
     removed_to: i64,
+    /// The consumer groups that may have passed the events.
+    groups: Vec<String>,
     dry_run: bool,
 }
 
@@ -95,7 +97,8 @@ pub(super) async fn undelete(arguments: &UndeleteArguments, options: &GlobalOpti
     let &UndeleteArguments { ref persistence_id, from, dry_run } = arguments;
     let first = from.unwrap_or(1);
     let request = v1::UndeleteRequest { persistence_id: persistence_id.clone(), from: first, dry_run, revisions: None };
-    let v1::UndeleteResponse { from, to, removed_to, .. } = connect(options).await?.maintenance().undelete(request).await?;
+    let v1::UndeleteResponse { from, to, removed_to, groups, .. } =
+        connect(options).await?.maintenance().undelete(request).await?;
     let changed = to > 0;
     let mut lines = vec![match (changed, dry_run) {
         (false, _) => format!("{persistence_id} has no logically deleted events from {first} on. Nothing was changed."),
@@ -109,8 +112,13 @@ pub(super) async fn undelete(arguments: &UndeleteArguments, options: &GlobalOpti
         lines.push(
             "An actor that has recovered since the deletion must restart, and its later snapshots lack the events.".to_owned(),
         );
-        lines.push("A subscriber or consumer group that passed them meanwhile does not get them.".to_owned());
+        lines.push("A subscriber that passed them meanwhile does not get them.".to_owned());
+    }
+    for group in &groups {
+        lines
+            .push(format!("Consumer group {group} may have passed them. To deliver them, and the later events of the id again:"));
+        lines.push(format!("  {}", options.suggest(&format!("consumer redeliver --from {from}"), &[group, persistence_id])));
     }
     let (from, to) = (changed.then_some(from), changed.then_some(to));
-    options.output.record_or_lines(&UndeletedView { persistence_id, changed, from, to, removed_to, dry_run }, &lines)
+    options.output.record_or_lines(&UndeletedView { persistence_id, changed, from, to, removed_to, groups, dry_run }, &lines)
 }

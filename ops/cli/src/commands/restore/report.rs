@@ -2,18 +2,19 @@
 
 use std::path::Path;
 
+use cairn_api::command_line::{shell_quoted, with_values};
 use cairn_node::internals::restore::Restored;
 use serde::Serialize;
 use uuid::Uuid;
 
 use crate::commands::config::SettingsArguments;
-use crate::output::{Format, shell_quoted};
+use crate::output::Format;
 
 /// Cairn cannot tell which read models exist, so the operator gets the step for each kind.
 const READ_MODELS: &str = "\
 4. Repair every read model that lives outside Cairn. It keeps the effects of the lost events, and their numbers are used again.
    - Offset stored outside Cairn: a later one is refused, with the offset to rewind to. Undo the later effects first.
-   - Offset stored in Cairn (an actor's state, a snapshot, a consumer group): it went back too, and NOTHING IS REPORTED.
+   - Offset stored in Cairn (an actor's state, a snapshot): it went back too, and NOTHING IS REPORTED.
    - Sequence numbers stored outside Cairn, as for deduplication: NOTHING IS REPORTED, and new events would be dropped.
    Rebuild such a model, or only its rows for the journals that went back.";
 
@@ -30,6 +31,7 @@ struct Report<'a> {
     secret_variables: Vec<&'static str>,
     /// The command line that lists the journals that went back. Empty after a restore from surviving nodes.
     diff: Vec<String>,
+    paused_groups: Vec<&'a str>,
 }
 
 #[derive(Serialize)]
@@ -64,8 +66,18 @@ pub(super) fn print(
         offsets_valid_to: found.fork.0,
     });
     let (cluster_id, restored_from, node_id) = (settings.cluster.id, restored.source.cluster_id, settings.node.id);
-    let report =
-        Report { cluster_id, restored_from, node_id, data_dir: dir, shards: shards.collect(), start, secret_variables, diff };
+    let paused_groups = restored.groups.iter().map(|name| name.as_str()).collect();
+    let report = Report {
+        cluster_id,
+        restored_from,
+        node_id,
+        data_dir: dir,
+        shards: shards.collect(),
+        start,
+        secret_variables,
+        diff,
+        paused_groups,
+    };
 
     let journals: u64 = report.shards.iter().map(|shard| shard.journals).sum();
     // The shell refuses to run the command until the variables are set.
@@ -103,6 +115,13 @@ pub(super) fn print(
             "This lists those, up to the archive's end. Add --old-data-dir DIR for the later writes that an old node has:\n   {command}"
         ),
     };
+    let resume = |name: &&str| format!("\n   cairn {}", with_values(&format!("consumer resume --endpoints {endpoint}"), &[name]));
+    let groups = match String::from_iter(report.paused_groups.iter().map(resume)).as_str() {
+        "" => String::new(),
+        commands => format!(
+            "\n7. Every consumer group is paused, because its read models may hold events that are now gone. After step 4, run:{commands}"
+        ),
+    };
     let text = format!(
         "\
 Restored {journals} journals of cluster {restored_from} into {dir}.
@@ -112,7 +131,7 @@ The new cluster id is {cluster_id}. Writers of the old cluster are fenced.{secre
 {READ_MODELS}
    {diff}
 5. Repeat the erasures and repairs that were made after the restore point, because their data is back.
-6. Restart the applications, and back up the new cluster to a new location.",
+6. Restart the applications, and back up the new cluster to a new location.{groups}",
         dir = dir.display(),
     );
     output.record_or_lines(&report, &text.lines().map(str::to_owned).collect::<Vec<_>>())
