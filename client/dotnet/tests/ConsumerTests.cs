@@ -30,6 +30,46 @@ public sealed class ConsumerTests(TwoShards shared, ITestOutputHelper output)
     }
 
     [Fact]
+    public async Task Each_stored_event_has_one_key_whatever_its_adapter_yields()
+    {
+        using var group = await Group.CreateAsync(Address);
+        using var client = new CairnClient(shared.Cluster.Settings);
+        await WriteAsync(group.Id("a"), 1, new Phrase("two words"), new Phrase(""), "one");
+        var stored = await client.ReplayAsync(group.Id("a"), 1, 3, 3).SelectMany(page => page).ToListAsync();
+        var member = Run(this, Queries.Consume(group.Name));
+        for (var delivery = 0; delivery < 2; delivery++)
+        {
+            var batch = await member.RequestNextAsync();
+            Assert.Equal(["two words", "", "one"], batch.Events.Select(item => string.Join(' ', item.Envelopes.Select(one => one.Event))));
+            Assert.Equal(batch.Envelopes, batch.Events.SelectMany(item => item.Envelopes));
+            Assert.Equal(
+                stored.Select(item => (group.Id("a"), new EventKey(0, item.Position))),
+                batch.Events.Select(item => (item.PersistenceId, item.Key)));
+            batch.Fail("once more");
+        }
+    }
+
+    [Fact]
+    public async Task Paused_group_delivers_nothing_and_its_member_logs_why()
+    {
+        using var group = await Group.CreateAsync(Address);
+        var member = Run(this, Queries.Consume(group.Name));
+        await group.UntilAsync("the member has joined", state => state.Members.Count == 1);
+        var warnings = CreateTestProbe();
+        Sys.EventStream.Subscribe(warnings, typeof(Warning));
+        await Queries.Group(group.Name).PauseAsync();
+        await warnings.FishForMessageAsync(warning => $"{warning}".Contains($"consumer resume {group.Name}"));
+
+        await WriteAsync(group.Id("a"), 1, "a");
+        var paused = await group.UntilAsync("the event waits", state => state.LagEvents == 1);
+        Assert.Equal(
+            (Wire.GroupState.Paused, Wire.PauseReason.Operator, 0U),
+            (paused.State, paused.PauseReason, paused.Members.Single().UnansweredBatches));
+        await Queries.Group(group.Name).ResumeAsync();
+        Assert.Equal("a", (await member.RequestNextAsync()).Envelopes.Single().Event);
+    }
+
+    [Fact]
     public async Task Failed_batch_comes_again_and_a_second_answer_does_nothing()
     {
         using var group = await Group.CreateAsync(Address);
@@ -97,7 +137,7 @@ public sealed class ConsumerTests(TwoShards shared, ITestOutputHelper output)
             },
             Sys.Materializer());
 
-        // A failure counts only while other batches succeed.
+        // A failure counts only on a member that handles other events.
         var written = 0L;
         await Eventually.HoldsAsync("the id is parked", async () =>
         {

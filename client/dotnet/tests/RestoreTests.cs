@@ -1,5 +1,6 @@
 using Akka.Persistence.Cairn.Query;
 using Akka.Persistence.Query;
+using Akka.Streams.Dsl;
 
 namespace Cairn.Tests;
 
@@ -61,6 +62,39 @@ public sealed class RestoreTests(ITestOutputHelper output)
             }
         }
         Assert.Fail("Restored clusters emit the same offsets");
+    }
+
+    [Fact]
+    public async Task Restore_pauses_a_group_and_gives_new_events_higher_keys()
+    {
+        await using var original = await TestCluster.StartAsync(nodes: 1);
+        var archive = Path.Combine(original.Directory, "archive");
+        using var before = new PluginTest(original.Endpoints, output);
+        await before.Queries.Group("totals").CreateAsync();
+        await before.WriteAsync("id", 1, "kept");
+        await original.RunAsync("backup", "create", "--to", archive);
+        await before.WriteAsync("id", 2, "lost", "lost");
+        var old = await KeysAsync(before, 3);
+
+        await using var restored = await TestCluster.RestoreAsync(archive);
+        using var after = new PluginTest(restored.Endpoints, output);
+        await after.SendAsync(PluginTest.Atomic("id", "restarted", 2, "new"));
+        var paused = await after.Queries.Group("totals").DescribeAsync();
+        Assert.Equal((Wire.GroupState.Paused, Wire.PauseReason.Restore), (paused.State, paused.PauseReason));
+        await after.Queries.Group("totals").ResumeAsync();
+        var keys = await KeysAsync(after, 2);
+        Assert.Equal(old[0], keys[0]);
+        Assert.True(old[0] < old[1] && old[2] < keys[1] && old[2].Position > keys[1].Position, string.Join(", ", old.Concat(keys)));
+    }
+
+    private static async Task<EventKey[]> KeysAsync(PluginTest plugins, int count)
+    {
+        var keys = plugins.Queries.Consume("totals").SelectMany(batch =>
+        {
+            batch.Ack();
+            return batch.Events.Select(item => item.Key);
+        });
+        return [.. await plugins.AllAsync(keys.Take(count))];
     }
 
     private static async Task<Offset> NewOffsetAsync(PluginTest plugins)

@@ -1,5 +1,6 @@
 using System.Collections.Concurrent;
 using System.Text;
+using Akka.Streams.Dsl;
 
 namespace Cairn.Tests;
 
@@ -19,15 +20,24 @@ public sealed class SecurityTests(SecuredCluster secured, ITestOutputHelper outp
     }
 
     [Fact]
-    public async Task Consumer_without_a_grant_fails_with_the_nodes_message()
+    public async Task Member_needs_the_grant_consume_and_a_change_needs_the_role_admin()
     {
         using var plugins = new PluginTest(secured.Cluster.Endpoints, output, $"""
             cairn.client.tls.ca-file = "{secured.PathOf("ours/ca.crt")}"
             cairn.client.token-file = "{secured.Replace("consumer.token", "fixed")}"
             """);
-        var error = await Assert.ThrowsAsync<CairnException>(() => plugins.AllAsync(plugins.Queries.Consume("order|totals")));
+        using var admin = new CairnClient(secured.Anonymous with { Token = "operator" });
+        var id = Ids.InHalf(0, "cart|");
+        await plugins.WriteAsync(id, 1, "a");
+        await admin.Group("cart|granted").CreateAsync(new() { PersistenceIdPrefix = id });
+        await admin.Group("cart|readable").CreateAsync(new() { PersistenceIdPrefix = id });
+
+        Assert.Equal("a", (await plugins.AllAsync(plugins.Queries.Consume("cart|granted").Take(1))).Single().Envelopes.Single().Event);
+        var change = await Assert.ThrowsAsync<CairnException>(() => plugins.Queries.Group("cart|granted").PauseAsync());
+        Assert.Equal(Wire.Reason.Denied, change.Failure.Reason);
+        var error = await Assert.ThrowsAsync<CairnException>(() => plugins.AllAsync(plugins.Queries.Consume("cart|readable")));
         Assert.Equal(Wire.Reason.Denied, error.Failure.Reason);
-        Assert.Contains("read", error.Failure.Message);
+        Assert.Contains("consume = ", error.Failure.Message);
         Assert.EndsWith(error.Failure.Message, error.Message);
     }
 

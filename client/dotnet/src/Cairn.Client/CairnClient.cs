@@ -10,7 +10,9 @@ namespace Cairn.Client;
 /// calls have no order, so keep one write in flight per journal. All reads are linearizable.
 /// </summary>
 /// <param name="settings">The constructor checks them and reads their files. The client connects on its first call.</param>
-/// <param name="warn">Receives what no call reports: invalid new credential files, and a group member that cannot reconnect.</param>
+/// <param name="warn">
+/// Receives what no call reports: invalid new credential files, and a group member that cannot reconnect or whose group is paused.
+/// </param>
 public sealed partial class CairnClient(ClientSettings settings, Action<string>? warn = null) : IDisposable
 {
     private readonly Connections _connections = new(settings, warn);
@@ -117,13 +119,24 @@ public sealed partial class CairnClient(ClientSettings settings, Action<string>?
         {
             OnOverdue = _warn,
         };
-        await foreach (var batch in operation.StreamAsync(new Membership(join.Clone())).ConfigureAwait(false))
+        await foreach (var batch in operation.StreamAsync(new Membership(join.Clone(), _warn)).ConfigureAwait(false))
         {
             if (!batch.IsHeartbeat)
             {
                 yield return batch;
             }
         }
+    }
+
+    /// <summary>Returns a handle for creating, describing or changing a consumer group, which need not exist yet.</summary>
+    public GroupHandle Group(string name) => new(_connections, Timeout, name);
+
+    /// <summary>Describes the consumer groups that the caller may see, in the order of their names.</summary>
+    public async Task<IReadOnlyList<ConsumerGroup>> ListGroupsAsync(CancellationToken cancellation = default)
+    {
+        var operation = new Operation(_connections, Timeout, "list of groups", null, isCommand: false, cancellation);
+        var list = operation.UnaryAsync(() => operation.Connection.Consumers.ListAsync(new(), operation.Options));
+        return (await list.ConfigureAwait(false)).Groups;
     }
 
     /// <summary>Finds the point just before the first event at or after <paramref name="time"/>.</summary>

@@ -2,6 +2,9 @@ using Cairn.Api.V1;
 
 namespace Cairn.Client;
 
+/// <summary>An event of a consumer group. To handle it once, store its key with its results.</summary>
+public readonly record struct ConsumedEvent(string PersistenceId, EventKey Key, StoredEvent Stored);
+
 /// <summary>
 /// Events of a consumer group that await one answer. It is thread-safe. Only the first answer counts, and only while the stream that
 /// delivered the batch lasts. Without one, the group delivers the events again.
@@ -20,7 +23,11 @@ public sealed class ConsumedBatch
     /// <summary>The events of each persistence id, in order.</summary>
     public IReadOnlyList<ConsumedJournal> Journals => _message.Journals;
 
-    /// <summary>The assignment epoch, which rises whenever ids move between members. A restore can lower it.</summary>
+    /// <summary>The events of <see cref="Journals"/> with their keys, in the same order.</summary>
+    public IEnumerable<ConsumedEvent> Events => Journals.SelectMany(journal => journal.Events.Select((stored, index) =>
+        new ConsumedEvent(journal.PersistenceId, new(journal.Generations.ElementAtOrDefault(index), stored.Position), stored)));
+
+    /// <summary>The assignment epoch, which rises whenever ids move between members. It never falls.</summary>
     public long Epoch => (long)_message.Epoch;
 
     /// <summary>Whether its stream has ended or its member is leaving, so that an answer would do nothing.</summary>

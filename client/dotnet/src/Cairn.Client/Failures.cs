@@ -30,6 +30,12 @@ internal static partial class Failures
         _ => Unavailable(error.Message),
     };
 
+    /// <summary>Whether no connection was made, or the endpoint lacks the call. The request then had no effect.</summary>
+    public static bool ReachedNoHandler(Status status) =>
+        status.StatusCode == StatusCode.Unimplemented
+        || (status.DebugException as HttpRequestException)?.HttpRequestError
+            is HttpRequestError.NameResolutionError or HttpRequestError.ConnectionError or HttpRequestError.SecureConnectionError;
+
     private static Failure Of(Status status)
     {
         var cause = status.DebugException?.GetBaseException().Message ?? status.Detail;
@@ -49,7 +55,8 @@ internal static partial class Failures
         return status.StatusCode switch
         {
             StatusCode.Unauthenticated => Permanent(Reason.Unauthenticated, cause),
-            StatusCode.Unimplemented => Unavailable("the endpoint does not offer this call; use a node's client port"),
+            StatusCode.Unimplemented => Unavailable(
+                "the endpoint does not offer this call; use a node's client port, and upgrade a node that is older than this client"),
             // The alert for a refused certificate is often lost, because TLS 1.3 sends it after the client's handshake.
             StatusCode.Unavailable when status.Detail.Contains("HTTP/2 handshake", StringComparison.Ordinal) => Unavailable(
                 "the endpoint closed the new connection; check that it leads to a node's client port, and any client certificate"),

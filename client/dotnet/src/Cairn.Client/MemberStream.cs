@@ -16,6 +16,7 @@ internal sealed class MemberStream : IAsyncStreamReader<ConsumedBatch>
     private static readonly TimeSpan LeaveTimeout = TimeSpan.FromSeconds(3);
 
     private readonly AsyncDuplexStreamingCall<ConsumeRequest, ConsumeResponse> _call;
+    private readonly Action<string> _notePause;
     private readonly CancellationToken _attempt;
     private readonly Channel<ConsumeRequest> _requests = Channel.CreateUnbounded<ConsumeRequest>();
     private readonly Channel<ConsumedBatch> _received = Channel.CreateUnbounded<ConsumedBatch>();
@@ -25,9 +26,12 @@ internal sealed class MemberStream : IAsyncStreamReader<ConsumedBatch>
     private volatile Failure? _endedBy;
 
     public MemberStream(
-        AsyncDuplexStreamingCall<ConsumeRequest, ConsumeResponse> call, ConsumeRequest.Types.Join join, CancellationToken attempt)
+        AsyncDuplexStreamingCall<ConsumeRequest, ConsumeResponse> call,
+        ConsumeRequest.Types.Join join,
+        Action<string> notePause,
+        CancellationToken attempt)
     {
-        (_call, _attempt) = (call, attempt);
+        (_call, _notePause, _attempt) = (call, notePause, attempt);
         Send(new() { Join = join });
         _ = Task.Run(SendAsync, CancellationToken.None);
         _receiving = Task.Run(ReceiveAsync, CancellationToken.None);
@@ -85,6 +89,10 @@ internal sealed class MemberStream : IAsyncStreamReader<ConsumedBatch>
             {
                 _joined = true;
                 var batch = new ConsumedBatch(_call.ResponseStream.Current, this);
+                if (batch.IsHeartbeat)
+                {
+                    _notePause(_call.ResponseStream.Current.Paused);
+                }
                 // Heartbeats must not pile up behind a reader that has paused.
                 if (!batch.IsHeartbeat || _received.Reader.Count == 0)
                 {

@@ -96,6 +96,22 @@ internal sealed class Operation(
         }
     }
 
+    /// <summary>Makes a unary RPC until it succeeds.</summary>
+    public Task<T> UnaryAsync<T>(Func<AsyncUnaryCall<T>> send) => RunAsync(async () =>
+    {
+        using var call = send();
+        MarkSent();
+        try
+        {
+            return await call.ConfigureAwait(false);
+        }
+        catch (RpcException error) when (Failures.ReachedNoHandler(error.Status))
+        {
+            _sent = false;
+            throw;
+        }
+    });
+
     /// <summary>Sends a request on a pipeline until its response is not a failure.</summary>
     public Task<Response> PipelineAsync(Request request, int bytes = 0) => RunAsync(() =>
     {

@@ -129,15 +129,16 @@ internal sealed class SubscribeResumption(SubscribeRequest request) : Resumption
 }
 
 /// <summary>The streams of a group's member. The cluster keeps the progress, so each one starts with the same request.</summary>
-internal sealed class Membership(ConsumeRequest.Types.Join join) : Resumption<ConsumedBatch>
+internal sealed class Membership(ConsumeRequest.Types.Join join, Action<string> warn) : Resumption<ConsumedBatch>
 {
     private MemberStream? _stream;
+    private string _paused = "";
 
     public override AsyncServerStreamingCall<ConsumedBatch> Open(Connection connection, CallOptions options)
     {
         // Cancellation ends only the waits. Cancelling the call would lose the answers that are on their way.
         var call = connection.Consumers.Consume(options.Headers);
-        _stream = new MemberStream(call, join, options.CancellationToken);
+        _stream = new MemberStream(call, join, NotePause, options.CancellationToken);
         return new(_stream, call.ResponseHeadersAsync.WaitAsync(options.CancellationToken), call.GetStatus, call.GetTrailers, call.Dispose);
     }
 
@@ -146,4 +147,13 @@ internal sealed class Membership(ConsumeRequest.Types.Join join) : Resumption<Co
     }
 
     public override Task CloseAsync() => _stream?.LeaveAsync() ?? Task.CompletedTask;
+
+    /// <summary>Every heartbeat repeats the reason, on a new stream too.</summary>
+    private void NotePause(string reason)
+    {
+        if (Interlocked.Exchange(ref _paused, reason) != reason && reason.Length > 0)
+        {
+            warn($"Cairn consumer of group [{join.Group}] gets no events. {reason}");
+        }
+    }
 }

@@ -47,6 +47,11 @@ public sealed class SecuredCluster : IAsyncLifetime
         tokens = ["{Hash("fixed")}", "{Hash(rotatingToken)}"]
         write = ["cart|", "/sharding/", "/system/sharding/"]
         delete = ["cart|", "/sharding/", "/system/sharding/"]
+        consume = ["cart|granted"]
+
+        [principals.operator]
+        tokens = ["{Hash("operator")}"]
+        roles = ["admin"]
         """);
 
     public string Replace(string name, string text)

@@ -2,6 +2,7 @@ using Akka.Actor;
 using Akka.Configuration;
 using Akka.Persistence.Query;
 using Akka.Streams.Dsl;
+using Cairn.Client;
 
 namespace Akka.Persistence.Cairn.Query;
 
@@ -24,12 +25,14 @@ public sealed class CairnReadJournal :
 
     private const int ShardsMax = 64;
 
+    private readonly CairnClient _client;
     private readonly Deliveries _deliveries;
     private readonly Envelopes _envelopes;
     private readonly GroupSources _groups;
 
     internal CairnReadJournal(ActorSystem system, QuerySettings settings)
     {
+        _client = settings.Client;
         _deliveries = new Deliveries(settings);
         _envelopes = new Envelopes(new Payloads(system), Persistence.Instance.Apply(system).AdaptersFor(settings.WritePlugin));
         _groups = new GroupSources(system, settings.Client, _envelopes);
@@ -77,7 +80,7 @@ public sealed class CairnReadJournal :
     /// leaves when it is cancelled or the system terminates. Delivery is at least once, so answer each batch after processing it.
     /// </summary>
     /// <param name="group">The group's name.</param>
-    /// <param name="member">A label for operators. By default, the machine's name.</param>
+    /// <param name="member">A label, by which the group recognizes a member that joins again. By default, the machine's name.</param>
     /// <param name="batchSize">The most stored events in a batch, up to 10,000. An atomic write is never split.</param>
     /// <param name="window">The most unanswered batches, up to 64. They share no persistence id, so they can run concurrently.</param>
     public Source<EventBatch, NotUsed> Consume(string group, string? member = null, int batchSize = 500, int window = 4)
@@ -88,6 +91,13 @@ public sealed class CairnReadJournal :
         return _groups.Of(
             new() { Group = group, Member = member ?? Environment.MachineName, BatchEventsMax = (uint)batchSize, Window = (uint)window });
     }
+
+    /// <summary>Returns a handle for creating, describing or changing a consumer group, which need not exist yet.</summary>
+    public GroupHandle Group(string name) => _client.Group(name);
+
+    /// <summary>Describes the consumer groups that the caller may see, in the order of their names.</summary>
+    public Task<IReadOnlyList<Wire.ConsumerGroup>> ListGroupsAsync(CancellationToken cancellation = default) =>
+        _client.ListGroupsAsync(cancellation);
 
     private static Source<T, NotUsed> Paged<T>(Func<CancellationToken, IAsyncEnumerable<IReadOnlyList<T>>> pages) =>
         Source.FromGraph(new PagedSource<T>(pages));

@@ -3,6 +3,12 @@ using Cairn.Client;
 
 namespace Akka.Persistence.Cairn.Query;
 
+/// <summary>A stored event of a consumer group. To handle it once, store its key with the results of all its envelopes.</summary>
+/// <param name="PersistenceId">Its journal.</param>
+/// <param name="Key">Identifies it within that journal, even across a restore.</param>
+/// <param name="Envelopes">Usually one. An event adapter can yield several or none, and a durable state has none.</param>
+public sealed record KeyedEvent(string PersistenceId, EventKey Key, IReadOnlyList<EventEnvelope> Envelopes);
+
 /// <summary>
 /// Events of a consumer group that await one answer. It is thread-safe. Only the first answer counts, and only until the member
 /// reconnects or leaves. Without one, the group delivers the events again.
@@ -11,14 +17,18 @@ public sealed class EventBatch
 {
     private readonly ConsumedBatch _batch;
 
-    internal EventBatch(ConsumedBatch batch, IReadOnlyList<EventEnvelope> envelopes) => (_batch, Envelopes) = (batch, envelopes);
+    internal EventBatch(ConsumedBatch batch, IReadOnlyList<EventEnvelope> envelopes, IReadOnlyList<KeyedEvent> events) =>
+        (_batch, Envelopes, Events) = (batch, envelopes, events);
 
     /// <summary>At least one event, in order for each persistence id. They have no offset, because the group keeps the progress.</summary>
     public IReadOnlyList<EventEnvelope> Envelopes { get; }
 
+    /// <summary>Each stored event with its key and its part of <see cref="Envelopes"/>, in the same order.</summary>
+    public IReadOnlyList<KeyedEvent> Events { get; }
+
     /// <summary>
     /// The assignment epoch. It rises whenever ids move between members, so a destination can refuse the write of a member that has
-    /// stalled. A restore can lower it.
+    /// stalled. It never falls.
     /// </summary>
     public long Epoch => _batch.Epoch;
 

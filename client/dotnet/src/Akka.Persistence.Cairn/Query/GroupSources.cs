@@ -1,4 +1,5 @@
 using System.Runtime.CompilerServices;
+using System.Runtime.Serialization;
 using Akka.Actor;
 using Akka.Event;
 using Akka.Persistence.Query;
@@ -37,10 +38,8 @@ internal sealed class GroupSources
         using var running = _members.Add();
         await foreach (var batch in _client.ConsumeAsync(join, cancellation).ConfigureAwait(false))
         {
-            var deliveries = batch.Journals.SelectMany(journal =>
-                journal.Events.Select(stored => new Delivery(journal.PersistenceId, stored, NoOffset.Instance, NoOffset.Instance)));
-            var envelopes = new List<EventEnvelope>();
-            if (_envelopes.Convert(deliveries, envelopes) is { } error)
+            var (envelopes, events) = (new List<EventEnvelope>(), new List<KeyedEvent>());
+            if (Convert(batch, envelopes, events) is { } error)
             {
                 _log.Warning(error, "Failing a batch of group [{0}]. {1}", join.Group, error.Message);
                 batch.Fail(error.Message);
@@ -51,8 +50,23 @@ internal sealed class GroupSources
             }
             else
             {
-                yield return [new EventBatch(batch, envelopes)];
+                yield return [new EventBatch(batch, envelopes, events)];
             }
         }
+    }
+
+    /// <summary>Fills both lists, up to an event that cannot be read. Returns the error for that one.</summary>
+    private SerializationException? Convert(ConsumedBatch batch, List<EventEnvelope> envelopes, List<KeyedEvent> events)
+    {
+        foreach (var (persistenceId, key, stored) in batch.Events)
+        {
+            var first = envelopes.Count;
+            if (_envelopes.Convert([new Delivery(persistenceId, stored, NoOffset.Instance, NoOffset.Instance)], envelopes) is { } error)
+            {
+                return error;
+            }
+            events.Add(new KeyedEvent(persistenceId, key, envelopes[first..]));
+        }
+        return null;
     }
 }
