@@ -1,6 +1,8 @@
 """Real nodes on free loopback ports. `./check` names the binary in CAIRN."""
 
+import json
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -64,7 +66,8 @@ def kill(process):
 
 
 class Cluster:
-    def __init__(self, directory, nodes=3, shards=1):
+    def __init__(self, directory, nodes=3, shards=1, archive=None):
+        """An archive is restored into a cluster of one node."""
         # `cairn dev` only writes the settings, because it would restart killed nodes.
         command = [CAIRN, "dev", f"--nodes={nodes}", f"--shards={shards}", "--free-ports", f"--dir={directory}"]
         with subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True) as dev:
@@ -75,8 +78,12 @@ class Cluster:
                 dev.communicate()
         self.endpoints = line.strip().split("CAIRN_ENDPOINTS=")[1].split(",")
         # A leader that moves by itself would repeat the batches of a test that expects each once.
-        steady = "--set=raft.spread_leaders=false"
-        self.nodes = {number: start_node(directory / f"node-{number}.toml", steady) for number in range(1, nodes + 1)}
+        settings = ["--set=raft.spread_leaders=false"]
+        if archive:
+            shutil.rmtree(directory / "node-1")
+            report = output_of(CAIRN, "restore", "--from", archive, "--config", directory / "node-1.toml", "-o", "json")
+            settings.append(f"--set=cluster.id={json.loads(report)['cluster_id']}")
+        self.nodes = {number: start_node(directory / f"node-{number}.toml", *settings) for number in range(1, nodes + 1)}
 
     def __enter__(self):
         eventually(lambda: all((status := self._status(address)) and not status.not_ready for address in self.endpoints))

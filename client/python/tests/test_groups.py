@@ -8,9 +8,9 @@ from contextlib import contextmanager
 
 import pytest
 
-from cairn_client import AsyncClient, CairnError, ConflictError
+from cairn_client import AsyncClient, CairnError, Client, ConflictError, EventKey
 from cairn_client._operation import LIVE_SILENCE_SECONDS
-from cluster import eventually
+from cluster import Cluster, eventually
 from proxy import lose_response
 
 
@@ -34,6 +34,16 @@ def running(consumer, handler):
 
 def data_of(batch):
     return [event.data for event in batch]
+
+
+def take(cairn, group, count):
+    """Acknowledges batches until it has this many events."""
+    events = []
+    with cairn.consume(group) as consumer:
+        while len(events) < count:
+            with next(consumer) as batch:
+                events += batch
+    return events
 
 
 def test_create_list_and_delete(cairn, proxy, proxied, name):
@@ -65,6 +75,65 @@ def test_member_follows_a_seek_and_ends_with_its_group(cairn, name):
         cairn.groups.delete(name)
         with pytest.raises(CairnError, match="NOT_FOUND"):
             next(consumer)
+
+
+def test_member_warns_once_for_each_pause_even_if_it_joins_again(cairn, group, caplog):
+    def warnings():
+        return [record.levelname for record in caplog.records if f"cairn consumer resume {group}" in record.getMessage()]
+
+    handled = []
+    cairn.groups.pause(group)
+    cairn.append(group, b"waits", after=0)
+    with running(cairn.consume(group), handled.extend):
+        eventually(warnings)
+        cairn.groups.seek(group, "beginning")
+        paused = eventually(lambda: (described := cairn.groups.get(group)).members and described.lag_events and described)
+        assert (paused.state, paused.pause_reason, handled) == ("PAUSED", "OPERATOR", [])
+        cairn.groups.resume(group)
+        eventually(lambda: handled)
+        resumed = cairn.groups.get(group)
+        assert (resumed.state, resumed.pause_reason, warnings()) == ("RUNNING", "", ["WARNING"])
+        cairn.groups.pause(group)
+        eventually(lambda: len(warnings()) == 2)
+
+
+def test_redelivered_events_have_the_same_keys(cluster, cairn, group):
+    async def redeliver():
+        async with AsyncClient(cluster.endpoints) as client:
+            # A pause stores the latest answers. Otherwise their events could come again too.
+            await client.groups.pause(group)
+            await client.groups.redeliver(group, group, 3)
+            await client.groups.resume(group)
+
+    cairn.append(group, b"first", after=0)
+    cairn.append(group, b"second", b"third", after=1)
+    events = take(cairn, group, 3)
+    assert EventKey(0, 0) < events[0].key < events[1].key < events[2].key < EventKey(1, 0)
+    asyncio.run(redeliver())
+    assert take(cairn, group, 2) == events[1:]
+    cairn.groups.redeliver(group, group, 1)
+    assert take(cairn, group, 3) == events
+    with pytest.raises(CairnError, match="NOT_FOUND"):
+        cairn.groups.redeliver(group, group, 4)
+
+
+def test_restore_pauses_a_group_and_gives_new_events_higher_keys(tmp_path):
+    archive = tmp_path / "archive"
+    with Cluster(tmp_path / "original", nodes=1) as original, Client(original.endpoints) as cairn:
+        cairn.groups.create("totals")
+        cairn.append("id", b"kept", after=0)
+        original.run("backup", "create", "--to", archive)
+        cairn.append("id", b"lost", b"lost", after=1)
+        kept, _, lost = take(cairn, "totals", 3)
+    with Cluster(tmp_path / "restored", nodes=1, archive=archive) as restored, Client(restored.endpoints) as cairn:
+        cairn.append("id", b"new", after=1)
+        paused = cairn.groups.get("totals")
+        assert (paused.state, paused.pause_reason) == ("PAUSED", "RESTORE")
+        cairn.groups.resume("totals")
+        again, new = take(cairn, "totals", 2)
+    assert again.key == kept.key
+    assert new.sequence_number < lost.sequence_number
+    assert new.key > lost.key
 
 
 def test_last_answer_counts_after_leaving(cairn, group):

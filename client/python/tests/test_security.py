@@ -30,7 +30,8 @@ def address(tmp_path_factory, reserve_address):
     with chdir(directory):
         for line in ["ca", "node node --host 127.0.0.1,cairn.test", "client shop", "ca --dir foreign"]:
             output_of(CAIRN, "certs", *line.split())
-        by_token = output_of(CAIRN, "auth", "token", "web", "--token-file", "token", "--write", "cart|")
+        by_token = output_of(CAIRN, "auth", "token", "web", "--token-file", "token", "--write", "cart|", "--consume", "granted")
+        by_token += output_of(CAIRN, "auth", "token", "operator", "--token-file", "admin.token", "--role", "admin")
         (directory / "auth.toml").write_text(f'{by_token}\n[principals.shop]\ncertificates = ["shop"]\nwrite = ["cart|"]\n')
         config = directory / "cairn.toml"
         config.write_text(SETTINGS.format(id=uuid.uuid4(), secret=secrets.token_hex(), peer=reserve_address(), client=address))
@@ -73,11 +74,23 @@ def test_missing_grant_is_denied(address):
             lambda: cairn.append("other", b"", after=0),
             lambda: cairn.save_snapshot("other", 1, bytes(30 << 20)),
             lambda: cairn.groups.create("other"),
+            lambda: cairn.groups.pause("granted"),
             lambda: next(cairn.consume("other")),
         ]:
             with pytest.raises(CairnError) as raised:
                 call()
             assert (type(raised.value), raised.value.reason) == (CairnError, "DENIED")
+
+
+def test_member_needs_the_grant_consume(address, name):
+    with Client(address, tls_ca="certs/ca.crt", token_file="admin.token") as admin:
+        for group in ["granted", "cart|readable"]:
+            admin.groups.create(group, prefix=f"cart|{name}")
+    with Client(address, tls_ca="certs/ca.crt", token_file="token") as cairn:
+        cairn.append(f"cart|{name}", b"seen", after=0)
+        assert [event.data for event in next(cairn.consume("granted"))] == [b"seen"]
+        with pytest.raises(CairnError, match="DENIED.*consume = "):
+            next(cairn.consume("cart|readable"))
 
 
 def test_rotated_token_is_used_and_a_damaged_file_is_not(address, tmp_path, name, caplog):

@@ -5,7 +5,7 @@ from ._blocking import Client, Consumer, Groups
 from ._client import AsyncClient
 from ._consumer import AsyncConsumer
 from ._errors import CairnError, ConflictError, UnknownOutcomeError
-from ._events import Event, NewEvent, Payload
+from ._events import ConsumedEvent, Event, EventKey, NewEvent, Payload
 from ._groups import AsyncGroups, BlockedJournal, Group, GroupMember
 from ._snapshots import Snapshot
 from ._stream import AsyncStream, Stream
@@ -21,8 +21,10 @@ __all__ = [
     "CairnError",
     "Client",
     "ConflictError",
+    "ConsumedEvent",
     "Consumer",
     "Event",
+    "EventKey",
     "Group",
     "GroupMember",
     "Groups",

@@ -4,9 +4,10 @@ import logging
 import threading
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
+from itertools import repeat
 from typing import Self
 
-from ._events import Event, decode_event
+from ._events import ConsumedEvent, decode_consumed
 from ._proto.consumers_pb2 import ConsumeRequest, ConsumeResponse
 
 ERROR_CHARACTERS_MAX = 200
@@ -21,16 +22,18 @@ class Batch:
     """
 
     def __init__(self, response: ConsumeResponse, send: Callable[[ConsumeRequest], None]) -> None:
-        self.events: list[Event] = [
-            decode_event(journal.persistence_id, stored) for journal in response.journals for stored in journal.events
+        self.events: list[ConsumedEvent] = [
+            decode_consumed(journal.persistence_id, stored, generation)
+            for journal in response.journals
+            for stored, generation in zip(journal.events, journal.generations or repeat(0), strict=False)
         ]
         self.epoch: int = response.epoch
-        """Rises whenever ids move between members, so a destination can refuse a member that has lost them."""
+        """Rises whenever ids move between members, so a destination can refuse a member that has lost them. It never falls."""
         self._id = response.batch_id
         self._send = send
         self._answered = threading.Lock()
 
-    def __iter__(self) -> Iterator[Event]:
+    def __iter__(self) -> Iterator[ConsumedEvent]:
         return iter(self.events)
 
     def __len__(self) -> int:

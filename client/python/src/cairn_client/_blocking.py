@@ -91,6 +91,9 @@ class Groups(_Wrapper[AsyncGroups]):
     seek = _awaited(AsyncGroups.seek)
     retry = _awaited(AsyncGroups.retry)
     skip = _awaited(AsyncGroups.skip)
+    redeliver = _awaited(AsyncGroups.redeliver)
+    pause = _awaited(AsyncGroups.pause)
+    resume = _awaited(AsyncGroups.resume)
     delete = _awaited(AsyncGroups.delete)
 
 

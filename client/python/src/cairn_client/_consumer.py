@@ -35,6 +35,7 @@ class AsyncConsumer:
         self._changed = asyncio.Event()
         self._is_wanted = asyncio.Event()
         self._is_stopped = False
+        self._paused = ""
 
     async def __aenter__(self) -> Self:
         return self
@@ -128,6 +129,8 @@ class AsyncConsumer:
                     if response.batch_id:
                         self._batches.append(Batch(response, lambda answer: self._soon(partial(_offer, requests, answer))))
                         self._changed.set()
+                    else:
+                        self._note_pause(response.paused)
             if not self._is_stopped:
                 raise interrupted("the node ended the stream early")
         finally:
@@ -139,6 +142,12 @@ class AsyncConsumer:
         if self._task is not None:
             with suppress(RuntimeError):  # The loop is closed, and the stream with it.
                 self._task.get_loop().call_soon_threadsafe(callback)
+
+    def _note_pause(self, reason: str) -> None:
+        """Every heartbeat repeats the reason, on a new stream too."""
+        if reason and reason != self._paused:
+            log.warning("The consumer of group %r gets no events. %s", self._join.group, reason)
+        self._paused = reason
 
     def _warn_of_repeats(self, cause: str) -> None:
         log.warning("Group %r did not confirm the last answers, so it may repeat their batches: %s", self._join.group, cause)

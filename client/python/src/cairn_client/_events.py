@@ -1,9 +1,10 @@
 """Events as the application writes and reads them."""
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime
-from typing import Any
+from functools import partial
+from typing import Any, NamedTuple
 
 from ._decode import decode
 from ._proto import common_pb2 as common
@@ -69,6 +70,25 @@ class Event:
         return decode(self.data, self.serializer_id)
 
 
+class EventKey(NamedTuple):
+    """Identifies an event among those of its persistence id. It rises within the id, and is the same in every delivery.
+
+    Unlike a sequence number, it is never used for another event, even after a restore.
+    """
+
+    generation: int
+    """0 until the cluster is restored. Each restore draws a higher one for the events that are written after it."""
+    position: int
+    """The event's position in its shard."""
+
+
+@dataclass(frozen=True, slots=True)
+class ConsumedEvent(Event):
+    """An event of a consumer group. To handle it once, store its key with its results."""
+
+    key: EventKey
+
+
 def encode_payload(payload: Payload | NewEvent | None) -> common.Payload | None:
     if payload is None:
         return None
@@ -96,9 +116,17 @@ def encode_event(event: NewEvent | bytes, sequence_number: int) -> common.Event:
 
 
 def decode_event(persistence_id: str, stored: common.StoredEvent) -> Event:
+    return _decode_as(Event, persistence_id, stored)
+
+
+def decode_consumed(persistence_id: str, stored: common.StoredEvent, generation: int) -> ConsumedEvent:
+    return _decode_as(partial(ConsumedEvent, key=EventKey(generation, stored.position)), persistence_id, stored)
+
+
+def _decode_as[E: Event](kind: Callable[..., E], persistence_id: str, stored: common.StoredEvent) -> E:
     event = stored.event
     payload = event.payload
-    return Event(
+    return kind(
         persistence_id=persistence_id,
         sequence_number=event.sequence_number,
         data=payload.data,

@@ -61,7 +61,8 @@ def of_status(error: grpc.aio.AioRpcError) -> AttemptError:
         case grpc.StatusCode.UNAUTHENTICATED:
             return refused(common.REASON_UNAUTHENTICATED, text)
         case grpc.StatusCode.UNIMPLEMENTED:
-            return refused(common.REASON_UNAVAILABLE, "the endpoint lacks this call: use the client port of Cairn 0.3 or later")
+            remedy = "use a node's client port, and upgrade a node that is older than this client"
+            return refused(common.REASON_UNAVAILABLE, f"the endpoint lacks this call: {remedy}")
     for pattern, remedy in TLS_MISTAKES.items():
         if re.search(pattern, text):
             return refused(common.REASON_UNAUTHENTICATED, f"{remedy} ({text})")

@@ -43,7 +43,9 @@ class Group:
     attempts_max: int
     parked_max: int
     state: str
-    """`NO_MEMBERS`, `RUNNING`, `BACKING_OFF` or `STOPPED`."""
+    """`NO_MEMBERS`, `RUNNING`, `BACKING_OFF`, `STOPPED` or `PAUSED`."""
+    pause_reason: str
+    """`OPERATOR` or `RESTORE`. Empty unless the group is paused."""
     coordinator: int
     epoch: int
     members: list[GroupMember]
@@ -117,6 +119,22 @@ class AsyncGroups:
         request = api.SkipEventRequest(group=group, persistence_id=persistence_id, sequence_number=sequence_number)
         await self._change("skip in", group).unary("Consumers/Skip", request, api.GroupChanged)
 
+    async def redeliver(self, group: str, persistence_id: str, start: int) -> None:
+        """Delivers one id's events again, from the atomic write that has the event `start`. Members join again by themselves."""
+        # `from` is a keyword.
+        request = api.RedeliverRequest(group=group, persistence_id=persistence_id, **{"from": start})
+        await self._change("redelivery in", group).unary("Consumers/Redeliver", request, api.GroupChanged)
+
+    async def pause(self, group: str) -> None:
+        """Stops the delivery of further batches. The members stay connected, and can answer those that they have."""
+        request = api.SetPausedRequest(group=group, paused=True)
+        await self._change("pause of", group).unary("Consumers/SetPaused", request, api.GroupChanged)
+
+    async def resume(self, group: str) -> None:
+        """Ends a pause, whether an operator or a restore began it."""
+        request = api.SetPausedRequest(group=group, paused=False)
+        await self._change("resumption of", group).unary("Consumers/SetPaused", request, api.GroupChanged)
+
     async def delete(self, group: str) -> None:
         """Deletes a group with its progress. Its members fail with NOT_FOUND. No event is deleted."""
         try:
@@ -143,6 +161,12 @@ def _encode_start(start: Start) -> api.GroupStart:
     raise ValueError(f"{start!r} is not a point in a group's history: use 'beginning', 'now' or a datetime")
 
 
+def _decode_pause_reason(reason: api.PauseReason) -> str:
+    if reason not in api.PauseReason.values():  # From a newer node.
+        return "UNSPECIFIED"
+    return api.PauseReason.Name(reason).removeprefix("PAUSE_REASON_") if reason else ""
+
+
 def _decode_group(group: api.ConsumerGroup) -> Group:
     state = group.state if group.state in api.GroupState.values() else api.GROUP_STATE_UNSPECIFIED
     return Group(
@@ -153,6 +177,7 @@ def _decode_group(group: api.ConsumerGroup) -> Group:
         attempts_max=group.settings.attempts_max,
         parked_max=group.settings.parked_max,
         state=api.GroupState.Name(state).removeprefix("GROUP_STATE_"),
+        pause_reason=_decode_pause_reason(group.pause_reason),
         coordinator=group.coordinator,
         epoch=group.epoch,
         members=[GroupMember(it.name, it.slices, it.unanswered_batches, it.acknowledged_events) for it in group.members],
