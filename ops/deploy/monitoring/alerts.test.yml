@@ -312,3 +312,23 @@ tests:
             exp_annotations:
               summary: Consumer group billing has 2 parked ids
               description: Their events wait, and the group stops at its limit. Fix the cause, then run `cairn consumer retry` or `skip` (consumers.md).
+
+  - name: a short pause of a consumer group is not reported, and a long one is although its coordinator moves
+    interval: 1m
+    input_series:
+      - series: cairn_consumer_paused{job="cairn", instance="one", group="billing"}
+        values: 1x9 stale
+      - series: cairn_consumer_paused{job="cairn", instance="two", group="billing"}
+        values: _x10 1x9 0x5
+      - series: cairn_consumer_paused{job="cairn", instance="one", group="mail"}
+        values: 1x9 0x15
+    alert_rule_test:
+      - { eval_time: 9m, alertname: CairnConsumerPaused, exp_alerts: [] }
+      - eval_time: 17m
+        alertname: CairnConsumerPaused
+        exp_alerts:
+          - exp_labels: { severity: warning, job: cairn, group: billing }
+            exp_annotations:
+              summary: Consumer group billing is paused
+              description: An operator or a restore has paused it, and `cairn consumer show` says which. After a restore, repair its read models first. Then run `cairn consumer resume` (consumers.md).
+      - { eval_time: 22m, alertname: CairnConsumerPaused, exp_alerts: [] }

@@ -224,6 +224,15 @@ groups:
           summary: "Consumer group {{ $labels.group }} has {{ $value }} parked ids"
           description: Their events wait, and the group stops at its limit. Fix the cause, then run `cairn consumer retry` or `skip` (consumers.md).
 
+      - alert: CairnConsumerPaused
+        expr: max by (job, group) (cairn_consumer_paused) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Consumer group {{ $labels.group }} is paused"
+          description: An operator or a restore has paused it, and `cairn consumer show` says which. After a restore, repair its read models first. Then run `cairn consumer resume` (consumers.md).
+
   - name: cairn-backup
     rules:
       - alert: CairnRestorePointOld
