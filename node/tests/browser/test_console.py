@@ -4,6 +4,7 @@ import base64
 import json
 import os
 import re
+import shlex
 import subprocess
 import unittest
 from typing import Any
@@ -366,6 +367,10 @@ class Consumers(Console):
             if row.locator(".parked").all_inner_texts() == ["1"]:
                 break
         expect(row.locator(".parked")).to_have_text("1")
+        commands = self.page.locator(".advice code")
+        remedies = ["cairn consumer retry billing", re.compile("^cairn consumer skip --number 1 billing ")]
+        expect(commands).to_have_text(remedies)
+        self.assertEqual(shlex.split(commands.last.inner_text())[-1], MARKUP)
         expect(self.page.locator("#lag-events .reading b")).to_have_text(["0"])
         expect(self.page.locator("#members td").nth(1)).to_have_text("1,024")
         expect(self.page.locator("#blocked td").first).to_have_text(MARKUP)
@@ -376,6 +381,14 @@ class Consumers(Console):
         expect(self.page.locator("pre")).to_have_text("poison")
 
         self.page.go_back()
+        cluster.cairn("consumer", "pause", "billing")
+        expect(row.locator(".pill")).to_have_text("Paused")
+        expect(self.page.locator(".advice").first).to_contain_text("An operator has paused the group.")
+        expect(commands).to_have_text(["cairn consumer resume billing", *remedies])
+        self.assertLessEqual(self.page.evaluate("document.documentElement.scrollWidth"), 390)
+        cluster.cairn("consumer", "resume", "billing")
+        expect(commands).to_have_text(remedies)
+
         cluster.cairn("consumer", "rm", "billing")
         expect(self.page.get_by_text("No consumer group has this name")).to_be_visible()
         expect(row).to_have_count(0)
