@@ -200,4 +200,14 @@
       </plugin>
     </plugins>
   </build>
+
+  <profiles>
+    <profile>
+      <!-- The Javadoc of the generated code is large and is not linted. `check` leaves it to its run on older versions of Pekko. -->
+      <id>no-api-javadoc</id>
+      <properties>
+        <maven.javadoc.skip>true</maven.javadoc.skip>
+      </properties>
+    </profile>
+  </profiles>
 </project>

@@ -1,5 +1,6 @@
 package application
 
+import cairn.api.v1.GroupSettings
 import cairn.pekko.query.scaladsl.CairnReadJournal
 import cairn.pekko.state.scaladsl.CairnDurableStateStore
 import java.util.UUID
@@ -42,6 +43,12 @@ def check[T](expected: T, result: Future[T]): Unit =
     val queries = PersistenceQuery(system).readJournalFor[CairnReadJournal](CairnReadJournal.Identifier)
     check(Seq("a", "b"), queries.currentEventsByTag(name, NoOffset).map(_.event).runWith(Sink.seq))
     check(Seq("a", "b"), queries.eventsBySlices[String](name, 0, 1023, NoOffset).map(_.event).take(2).runWith(Sink.seq))
+
+    val group = queries.group(name)
+    check(true, group.create(GroupSettings.newBuilder().setTag(name).build()))
+    val keyed = queries.consume(name).mapConcat(_.keyedEvents).take(2).runWith(Sink.seq)
+    check(Seq("a", "b"), keyed.map(_.sortBy(_.key).flatMap(_.envelopes).map(_.event)))
+    check(name, group.describe().map(_.getName))
 
     val states = DurableStateStoreRegistry(system).durableStateStoreFor[CairnDurableStateStore[String]](CairnDurableStateStore.Identifier)
     check(Some("c"), states.upsertObject(name, 1, "c", "").flatMap(_ => states.getObject(name)).map(_.value))

@@ -2,6 +2,7 @@ package cairn.client;
 
 import cairn.api.v1.Applied;
 import cairn.api.v1.ConsumeRequest;
+import cairn.api.v1.ConsumerGroup;
 import cairn.api.v1.DeleteSnapshotsRequest;
 import cairn.api.v1.DeleteSnapshotsResponse;
 import cairn.api.v1.DeleteToRequest;
@@ -45,6 +46,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
 import java.util.function.Function;
+import java.util.function.Supplier;
 
 /**
  * A thread-safe client for one cluster. No call blocks.
@@ -257,10 +259,21 @@ public final class CairnClient implements AutoCloseable {
 
   /**
    * Joins a consumer group, and streams this member's batches. It joins again after a failure, and
-   * closing the cursor leaves the group.
+   * closing the cursor leaves the group. It needs {@code consume} for the group, and {@code read}
+   * on its prefix. A pause of the group is logged as a warning.
    */
   public Cursor<ConsumedBatch> consume(ConsumeRequest.Join join) {
     return new Membership(scheduler, join, SILENCE_MAX);
+  }
+
+  /** A handle for administering a consumer group, which need not exist yet. */
+  public Group group(String name) {
+    return new Group(scheduler, name);
+  }
+
+  /** Describes the consumer groups that the caller may see, in the order of their names. */
+  public CompletionStage<List<ConsumerGroup>> groups() {
+    return Group.list(scheduler, () -> "Cairn list of groups", "", groups -> groups);
   }
 
   /** Reads one page of the list of journals. */
@@ -372,12 +385,17 @@ public final class CairnClient implements AutoCloseable {
 
   private <T> CompletionStage<T> call(
       long started, String action, String persistenceId, Consumer<Attempt<T>> body) {
+    return ifValid(
+        persistenceId, () -> scheduler.run(started, () -> describe(action, persistenceId), body));
+  }
+
+  static <T> CompletionStage<T> ifValid(String persistenceId, Supplier<CompletionStage<T>> call) {
     try {
       Limits.checkPersistenceId(persistenceId);
     } catch (IllegalArgumentException invalid) {
       return notSent(Reason.REASON_INVALID, invalid.getMessage());
     }
-    return scheduler.run(started, () -> describe(action, persistenceId), body);
+    return call.get();
   }
 
   private static String describe(String action, String persistenceId) {
@@ -388,7 +406,7 @@ public final class CairnClient implements AutoCloseable {
     return notSent(Reason.REASON_TOO_LARGE, message);
   }
 
-  private static <T> CompletionStage<T> notSent(Reason reason, String message) {
+  static <T> CompletionStage<T> notSent(Reason reason, String message) {
     Failure failure =
         Failures.permanent(reason, message).toBuilder().setApplied(Applied.APPLIED_NO).build();
     return CompletableFuture.failedFuture(new CairnException(message, failure));

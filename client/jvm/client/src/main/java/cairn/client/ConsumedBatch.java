@@ -3,6 +3,8 @@ package cairn.client;
 import cairn.api.v1.ConsumeRequest;
 import cairn.api.v1.ConsumeResponse;
 import cairn.api.v1.ConsumedJournal;
+import cairn.api.v1.StoredEvent;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Consumer;
@@ -29,7 +31,21 @@ public final class ConsumedBatch {
     return response.getJournalsList();
   }
 
-  /** The assignment epoch, which rises whenever slices move between members. */
+  /** The same events in the same order, each with its key. */
+  public List<ConsumedEvent> events() {
+    List<ConsumedEvent> events = new ArrayList<>();
+    for (ConsumedJournal journal : journals()) {
+      for (int index = 0; index < journal.getEventsCount(); index++) {
+        StoredEvent stored = journal.getEvents(index);
+        long generation = journal.getGenerationsCount() == 0 ? 0 : journal.getGenerations(index);
+        EventKey key = new EventKey(generation, stored.getPosition());
+        events.add(new ConsumedEvent(journal.getPersistenceId(), key, stored));
+      }
+    }
+    return events;
+  }
+
+  /** The assignment epoch. It rises whenever slices move between members, and never falls. */
   public long epoch() {
     return response.getEpoch();
   }

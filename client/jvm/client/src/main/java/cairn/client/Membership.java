@@ -6,6 +6,7 @@ import cairn.api.v1.ConsumersGrpc;
 import cairn.shaded.io.grpc.ClientCall;
 import cairn.shaded.io.grpc.Metadata;
 import cairn.shaded.io.grpc.Status;
+import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.Optional;
@@ -28,6 +29,9 @@ final class Membership implements Cursor<ConsumedBatch> {
 
   /** Gets a batch, or none for a heartbeat and at the end. */
   private Attempt<Optional<ConsumedBatch>> waiting;
+
+  /** What the last heartbeat said. It outlasts a stream, so that a pause is logged once. */
+  private String paused = "";
 
   private volatile boolean isClosed;
 
@@ -96,6 +100,15 @@ final class Membership implements Cursor<ConsumedBatch> {
     }
   }
 
+  private void noteHeartbeat(ConsumeResponse heartbeat) {
+    String reason = heartbeat.getPaused();
+    if (!reason.isEmpty() && !reason.equals(paused)) {
+      System.getLogger(CairnClient.class.getName())
+          .log(Level.WARNING, "Cairn consumer of [" + join.getGroup() + "]: " + reason);
+    }
+    paused = reason;
+  }
+
   private final class Stream extends ClientCall.Listener<ConsumeResponse> {
     final ClientCall<ConsumeRequest, ConsumeResponse> call;
     final Queue<ConsumedBatch> batches = new ArrayDeque<>();
@@ -119,7 +132,9 @@ final class Membership implements Cursor<ConsumedBatch> {
       if (stream != this) {
         return;
       }
-      if (response.getBatchId() != 0) {
+      if (response.getBatchId() == 0) {
+        noteHeartbeat(response);
+      } else {
         batches.add(new ConsumedBatch(response, this::answer));
       }
       if (!waiting.hasEnded()) {

@@ -130,6 +130,42 @@ class RetryTest {
     }
   }
 
+  private Group groupThatLosesAnAttemptAndThenLacks() {
+    Failure notFound = notApplied(Reason.REASON_NOT_FOUND, Retry.RETRY_NO).build();
+    node.onGroupChange = n -> Optional.of(notFound).filter(_ -> n > 0);
+    return client.group("group");
+  }
+
+  @Test
+  void skipThatFindsNoEventIsUnknownOnlyAfterALostAttempt() {
+    Group group = groupThatLosesAnAttemptAndThenLacks();
+    assertEquals(
+        Reason.REASON_NOT_FOUND,
+        assertInstanceOf(UnknownOutcomeException.class, awaitFailure(group.skip("a", 1))).reason());
+    assertEquals(CairnException.class, awaitFailure(group.skip("a", 1)).getClass());
+  }
+
+  @Test
+  void deletionThatFindsNoGroupSucceedsOnlyAfterALostAttempt() {
+    Group group = groupThatLosesAnAttemptAndThenLacks();
+    await(group.delete());
+    assertEquals(CairnException.class, awaitFailure(group.delete()).getClass());
+  }
+
+  @Test
+  void changeOfAGroupThatFindsNoConnectionHasAKnownOutcome() {
+    try (CairnClient impatient = connect(Duration.ofSeconds(2))) {
+      // Otherwise the client would fail to learn the cluster's id, and never start the call.
+      Eventually.holds(
+          "the client has met the node",
+          () -> await(impatient.status().handle((_, error) -> error == null)));
+      node.close();
+      // After this, the client knows that its connection is gone.
+      awaitFailure(impatient.status());
+      assertEquals(CairnException.class, awaitFailure(impatient.group("group").pause()).getClass());
+    }
+  }
+
   @Test
   void closingTheClientEndsAnUnsettledWriteAsUnknown() {
     node.onWrite = _ -> Optional.empty();

@@ -1,6 +1,10 @@
 package cairn.client;
 
 import cairn.api.v1.ClusterGrpc;
+import cairn.api.v1.ConsumersGrpc;
+import cairn.api.v1.DeleteGroupRequest;
+import cairn.api.v1.Failure;
+import cairn.api.v1.GroupChanged;
 import cairn.api.v1.JournalGrpc;
 import cairn.api.v1.Node;
 import cairn.api.v1.PipelineRequest;
@@ -10,10 +14,12 @@ import cairn.api.v1.ReadRequest;
 import cairn.api.v1.ReadResponse;
 import cairn.api.v1.Shard;
 import cairn.api.v1.ShortAnswer;
+import cairn.api.v1.SkipEventRequest;
 import cairn.api.v1.StatusRequest;
 import cairn.api.v1.StatusResponse;
 import cairn.api.v1.StreamsGrpc;
 import cairn.api.v1.WriteRequest;
+import cairn.shaded.com.google.protobuf.Any;
 import cairn.shaded.io.grpc.Metadata;
 import cairn.shaded.io.grpc.Server;
 import cairn.shaded.io.grpc.ServerCall;
@@ -21,12 +27,14 @@ import cairn.shaded.io.grpc.ServerCallHandler;
 import cairn.shaded.io.grpc.ServerServiceDefinition;
 import cairn.shaded.io.grpc.Status;
 import cairn.shaded.io.grpc.netty.NettyServerBuilder;
+import cairn.shaded.io.grpc.protobuf.StatusProto;
 import cairn.shaded.io.grpc.stub.StreamObserver;
 import java.io.IOException;
 import java.net.InetSocketAddress;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.IntFunction;
 
 /** A node that follows a script, for faults that a real cluster shows only by chance. */
@@ -36,6 +44,9 @@ final class ScriptedNode implements AutoCloseable {
 
   /** The response to the nth write, from 0. Without one, the stream breaks. */
   volatile IntFunction<Optional<Response.Builder>> onWrite;
+
+  /** The failure of the nth change of a group. Without one, the call breaks. */
+  volatile IntFunction<Optional<Failure>> onGroupChange;
 
   /** The only message of the nth read, after which the stream breaks. */
   volatile IntFunction<ReadResponse> onRead;
@@ -59,6 +70,7 @@ final class ScriptedNode implements AutoCloseable {
         NettyServerBuilder.forAddress(new InetSocketAddress(address, 0))
             .addService(new Cluster())
             .addService(new Streams())
+            .addService(new Consumers())
             .addService(
                 ServerServiceDefinition.builder(JournalGrpc.SERVICE_NAME)
                     .addMethod(JournalGrpc.getPipelineMethod(), new Journal())
@@ -111,6 +123,27 @@ final class ScriptedNode implements AutoCloseable {
       reads.add(request);
       responses.onNext(onRead.apply(reads.size() - 1));
       responses.onError(Status.UNAVAILABLE.asException());
+    }
+  }
+
+  private final class Consumers extends ConsumersGrpc.ConsumersImplBase {
+    private final AtomicInteger changes = new AtomicInteger();
+
+    @Override
+    public void skip(SkipEventRequest request, StreamObserver<GroupChanged> responses) {
+      fail(responses);
+    }
+
+    @Override
+    public void delete(DeleteGroupRequest request, StreamObserver<GroupChanged> responses) {
+      fail(responses);
+    }
+
+    private void fail(StreamObserver<GroupChanged> responses) {
+      var status =
+          cairn.shaded.com.google.rpc.Status.newBuilder().setCode(Status.Code.UNAVAILABLE.value());
+      onGroupChange.apply(changes.getAndIncrement()).map(Any::pack).ifPresent(status::addDetails);
+      responses.onError(StatusProto.toStatusException(status.build()));
     }
   }
 

@@ -14,12 +14,14 @@ import scala.jdk.javaapi.CollectionConverters;
  */
 public final class EventBatch {
   private final ConsumedBatch batch;
+  private final List<KeyedEvent> events;
   private final List<EventEnvelope> envelopes;
 
   /** Use {@code CairnReadJournal.consume} instead. */
-  public EventBatch(ConsumedBatch batch, List<EventEnvelope> envelopes) {
+  public EventBatch(ConsumedBatch batch, List<KeyedEvent> events) {
     this.batch = batch;
-    this.envelopes = List.copyOf(envelopes);
+    this.events = List.copyOf(events);
+    envelopes = events.stream().flatMap(event -> event.getEnvelopes().stream()).toList();
   }
 
   /**
@@ -34,7 +36,17 @@ public final class EventBatch {
     return CollectionConverters.asScala(envelopes).toVector();
   }
 
-  /** The assignment epoch, which rises whenever slices move between members. */
+  /** For Java: the same envelopes by stored event, each of which has a key. */
+  public List<KeyedEvent> getKeyedEvents() {
+    return events;
+  }
+
+  /** For Scala: the same keyed events. */
+  public Seq<KeyedEvent> keyedEvents() {
+    return CollectionConverters.asScala(events).toVector();
+  }
+
+  /** The assignment epoch. It rises whenever slices move between members, and never falls. */
   public long epoch() {
     return batch.epoch();
   }

@@ -1,12 +1,14 @@
 package cairn.pekko.query.javadsl;
 
 import cairn.api.v1.ConsumeRequest;
-import cairn.api.v1.ConsumedJournal;
+import cairn.api.v1.ConsumerGroup;
 import cairn.api.v1.FollowResponse;
 import cairn.api.v1.ReadResponse;
 import cairn.api.v1.StoredEvent;
 import cairn.client.CairnClient;
 import cairn.client.ConsumedBatch;
+import cairn.client.ConsumedEvent;
+import cairn.client.Group;
 import cairn.pekko.internal.Clients;
 import cairn.pekko.internal.DeserializationException;
 import cairn.pekko.internal.Payloads;
@@ -16,6 +18,7 @@ import cairn.pekko.internal.Sources;
 import cairn.pekko.internal.Sources.Delivery;
 import cairn.pekko.query.CairnOffset;
 import cairn.pekko.query.EventBatch;
+import cairn.pekko.query.KeyedEvent;
 import com.typesafe.config.Config;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
@@ -168,6 +171,16 @@ public class CairnReadJournal
     return client.offsetAt(time).thenApply(CairnOffset::of);
   }
 
+  /** A handle for administering a consumer group, which need not exist yet. */
+  public Group group(String name) {
+    return client.group(name);
+  }
+
+  /** Describes the consumer groups that the caller may see, in the order of their names. */
+  public CompletionStage<List<ConsumerGroup>> groups() {
+    return client.groups();
+  }
+
   /** Joins a consumer group with the default batch size and window. */
   public Source<EventBatch, NotUsed> consume(String group) {
     return consume(group, "", 0, 0);
@@ -177,7 +190,8 @@ public class CairnReadJournal
    * Joins a consumer group for as long as the stream runs. A batch with an event that cannot be
    * deserialized is failed instead of emitted, so that the group parks that id.
    *
-   * @param member a label for operators. If empty, the name of the actor system
+   * @param member a label for operators, by which the group also recognizes a member that joins
+   *     again. If empty, the name of the actor system
    * @param batchEventsMax the most events in a batch, or 0 for 500
    * @param window the most unanswered batches, or 0 for 4
    */
@@ -194,12 +208,11 @@ public class CairnReadJournal
   }
 
   private List<EventBatch> deserializeOrAnswer(ConsumedBatch batch) {
-    List<EventEnvelope> envelopes = new ArrayList<>();
+    List<KeyedEvent> events = new ArrayList<>();
     try {
-      for (ConsumedJournal journal : batch.journals()) {
-        journal
-            .getEventsList()
-            .forEach(stored -> envelopes.addAll(envelopes(journal.getPersistenceId(), stored)));
+      for (ConsumedEvent event : batch.events()) {
+        String id = event.persistenceId();
+        events.add(new KeyedEvent(id, event.key(), envelopes(id, event.stored())));
       }
     } catch (RuntimeException unreadable) {
       log.warning("A batch of a consumer group has failed: {}", unreadable);
@@ -209,11 +222,12 @@ public class CairnReadJournal
               : unreadable.toString());
       return List.of();
     }
-    if (envelopes.isEmpty()) {
+    EventBatch deserialized = new EventBatch(batch, events);
+    if (deserialized.getEnvelopes().isEmpty()) {
       batch.ack();
       return List.of();
     }
-    return List.of(new EventBatch(batch, envelopes));
+    return List.of(deserialized);
   }
 
   @Override

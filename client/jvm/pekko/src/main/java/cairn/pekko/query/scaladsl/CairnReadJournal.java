@@ -1,5 +1,6 @@
 package cairn.pekko.query.scaladsl;
 
+import cairn.api.v1.ConsumerGroup;
 import cairn.pekko.internal.Futures;
 import cairn.pekko.internal.Slices;
 import cairn.pekko.query.EventBatch;
@@ -23,6 +24,7 @@ import scala.Option;
 import scala.collection.immutable.Range;
 import scala.collection.immutable.Seq;
 import scala.concurrent.Future;
+import scala.jdk.javaapi.CollectionConverters;
 import scala.jdk.javaapi.OptionConverters;
 
 /**
@@ -96,6 +98,17 @@ public class CairnReadJournal
       Source<org.apache.pekko.persistence.query.typed.EventEnvelope<E>, NotUsed> eventsBySlices(
           String entityType, int minSlice, int maxSlice, Offset offset) {
     return delegate.<E>eventsBySlices(entityType, minSlice, maxSlice, offset).asScala();
+  }
+
+  /** A handle for administering a consumer group, which need not exist yet. */
+  public Group group(String name) {
+    return new Group(delegate.group(name));
+  }
+
+  /** Describes the consumer groups that the caller may see, in the order of their names. */
+  public Future<Seq<ConsumerGroup>> groups() {
+    return Futures.toScala(
+        delegate.groups().thenApply(groups -> CollectionConverters.asScala(groups).toVector()));
   }
 
   /** Joins a consumer group with the default batch size and window. */
