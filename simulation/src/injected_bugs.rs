@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use backup::{agent_source, restore_state_machine};
 pub(crate) use client::{RewindEditor, freshness, reported_outcome, shows};
 pub(crate) use files::restore_files;
-pub(crate) use groups::consumed;
+pub(crate) use groups::{batch_epoch, consumed, failure_pause};
 pub(crate) use wire::connect as connect_over_bad_wire;
 
 use engine::UndoLog;
@@ -250,6 +250,14 @@ bugs! {
         "A group's record is stored with the positions that were read as its progress.",
     AssignmentKeepsEpoch "assignment-keeps-epoch" ["G4"]
         "Slices move between a group's members within one assignment epoch.",
+    FailuresBackOff "failures-back-off" ["G6"]
+        "Every failed batch holds up its member, as if the destination were down.",
+    FirstFailureParks "first-failure-parks" ["G7"]
+        "A group's record parks every id that has failed alone, whoever is to blame.",
+    TakeoverForgetsDeleted "takeover-forgets-deleted" ["G8"]
+        "A group's new coordinator counts the deleted events from 0.",
+    GenerationsDropped "generations-dropped" ["G9"]
+        "The events that are written after a restore keep generation 0.",
     StaleRepairCache "stale-repair-cache" ["repairs"]
         "A node caches the first repair that it reads of an event, and misses the later ones.",
     UndeleteUnguarded "undelete-unguarded" ["repairs"]
@@ -271,7 +279,7 @@ impl Bug {
 
     /// Whether only a consumer group shows the bug.
     pub fn needs_groups(self) -> bool {
-        ["G1", "G2", "G3", "G4", "G5"].into_iter().any(|property| self.is_caught_by(property))
+        ["G1", "G2", "G3", "G4", "G5", "G6", "G7", "G8", "G9", "G10"].into_iter().any(|property| self.is_caught_by(property))
     }
 
     /// Whether only a repaired event shows the bug.
@@ -373,8 +381,8 @@ mod tests {
             crate::simulator::report_of(plan).violation
         };
         assert_eq!(violation(1, None), None);
-        // This one needs a change of leader, and is left to the harness.
-        for bug in Bug::ALL.iter().copied().filter(|bug| bug.needs_groups() && *bug != Bug::GroupTakeoverLost) {
+        // The others need a change of leader or the drill, and are left to the harness.
+        for bug in [Bug::BatchReordered, Bug::ProgressAhead, Bug::AssignmentKeepsEpoch, Bug::FirstFailureParks] {
             let is_caught = |seed| violation(seed, Some(bug)).is_some_and(|violation| bug.is_caught_by(violation.property));
             assert!((1..=10).any(is_caught), "{}", bug.name());
         }

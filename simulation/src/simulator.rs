@@ -98,7 +98,7 @@ pub struct Report {
 pub struct Violation {
     /// The property's name:
     /// - J1 to J15 (journals), S1 to S7 (snapshots), F1 to F3 (forwarding), R1 to R18 (Raft and replicas), L1 to L3
-    ///   (liveness), B1 to B6 (backups), G1 to G5 (consumer groups), D1 to D4 (discovery), I1 and I2 (identity), T1 and T2
+    ///   (liveness), B1 to B6 (backups), G1 to G10 (consumer groups), D1 to D4 (discovery), I1 and I2 (identity), T1 and T2
     ///   (times), or H1 (a vacuous run).
     /// - `refusals`, `positions`, `follows`, `freshness` or `repairs`.
     /// - `giving up`, if a node exited without cause.

@@ -7,10 +7,19 @@
 //! - G4: in one assignment epoch a slice goes to one member. An id is in two unanswered batches of a coordinator only if the member
 //!   with the older one has been removed.
 //! - G5: no event is sent long after the coordinator's node has applied its deletion.
+//! - G6: below the limit of parked ids, poison does not hold back other events for more than seconds.
+//! - G7: an id is parked only at a write that failed on a member that has handled another since the write first failed. After an
+//!   operator's retry, or under a new coordinator, any success of that member counts. Hangs and outages park no good id.
+//! - G8: the lag, the deleted events and the failures in a group's description are true.
+//! - G9: an event's key rises within its id, never changes, and never names another event. An epoch never falls.
+//! - G10: a paused group sends no batch, and stays paused until it is resumed. A restored group is paused.
+//!
+//! What needs a calm cluster or a restore is checked in the [drill](crate::groups::drill).
 //!
 //! The events and records come from the applied entries, and the batches and answers from the members. An event counts as
 //! acknowledged from when a member sends the `ack`.
 
+mod blame;
 mod group;
 mod log;
 #[cfg(test)]
@@ -71,7 +80,7 @@ pub(crate) struct GroupCheckers {
 }
 
 impl GroupCheckers {
-    /// For groups that start at the beginning. No entry may have been applied yet.
+    /// No entry may have been applied yet.
     pub(crate) fn new(groups: impl Iterator<Item = (String, GroupSettings)>) -> Self {
         Self { log: Log::default(), groups: groups.map(|(name, settings)| (name, GroupChecker::new(settings))).collect() }
     }
@@ -93,7 +102,7 @@ impl GroupCheckers {
                     }
                     Change::Head { head, .. } => {
                         self.log.deleted(id, entry.entry.index, head.deleted_to.0);
-                        self.groups.values_mut().for_each(|group| group.deleted(id, head.deleted_to.0));
+                        self.groups.values_mut().for_each(|group| group.deleted(id, head.deleted_to.0, head.removed_to.0));
                     }
                     Change::PutRecord { value: Some(stored), .. } => {
                         self.check(id, |group, _| group.recorded(Record::from_stored(stored)))?;

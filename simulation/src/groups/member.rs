@@ -1,6 +1,7 @@
 //! A member of a group: a raw `Consumers.Consume` stream to one node at a time.
 //!
-//! It processes its batches concurrently and answers them in any order. Under faults it also fails batches, stalls, leaves and dies.
+//! It processes its batches concurrently and answers them in any order. Under faults it also fails batches, hangs, stalls, leaves and
+//! dies.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use futures::channel::mpsc::{self, UnboundedSender};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Code, Status, Streaming};
 
-use super::Group;
+use super::{ERROR, Group};
 use crate::check::groups::{Batch, Event, StreamId};
 use crate::history::now;
 use crate::injected_bugs;
@@ -46,7 +47,7 @@ pub(super) async fn run(group: &Group, number: u64) {
         sleep(rng.time(Duration::ZERO, PAUSE_MAX)).await;
         // A correct member is admitted, or told to try again.
         if let Err(status) = consume(group, number, &mut rng).await
-            && matches!(status.code(), Code::InvalidArgument | Code::NotFound)
+            && (status.code() == Code::InvalidArgument || (status.code() == Code::NotFound && !group.may_be_missing.get()))
         {
             group.checker.report(("G1", format!("group {}: a correct member was refused: {}", group.name, status.message())));
         }
@@ -69,7 +70,7 @@ async fn consume(group: &Group, number: u64, rng: &mut SimRng) -> Result<(), Sta
     });
     // Some members have a destination that is down.
     let fail_chance = *rng.weighted(&[(8, 0.0), (8, 0.05), (1, 1.0)]);
-    Member { group, id, requests, fail_chance, processing: BTreeMap::new(), rng }.run(responses).await
+    Member { group, id, requests, fail_chance, is_paused: false, processing: BTreeMap::new(), rng }.run(responses).await
 }
 
 struct Member<'a> {
@@ -77,6 +78,8 @@ struct Member<'a> {
     id: StreamId,
     requests: UnboundedSender<ConsumeRequest>,
     fail_chance: f64,
+    /// Whether the last heartbeat said that the group is paused.
+    is_paused: bool,
     /// Whether each unanswered batch has poison, by the time of its answer and its id.
     processing: BTreeMap<(Instant, u64), bool>,
     rng: &'a mut SimRng,
@@ -88,7 +91,8 @@ impl Member<'_> {
         let mut mishap_at = (!until.is_over()).then(|| Instant::now() + self.rng.time(Duration::ZERO, MISHAP_WITHIN));
         let mut heard_at = Instant::now();
         loop {
-            let answer_at = self.processing.first_key_value().map(|((at, _), _)| *at).filter(|_| !self.requests.is_closed());
+            let answers = !self.requests.is_closed() && (self.id.member > 0 || !self.group.is_during(&self.group.hang));
+            let answer_at = self.processing.first_key_value().map(|((at, _), _)| *at).filter(|_| answers);
             tokio::select! {
                 biased;
                 () = sleep_until(answer_at.unwrap_or(heard_at)), if answer_at.is_some() => self.answer(),
@@ -99,7 +103,9 @@ impl Member<'_> {
                 }
                 () = sleep_until(mishap_at.unwrap_or(heard_at)), if mishap_at.is_some() => {
                     mishap_at = None;
-                    match *self.rng.pick(&[Mishap::Leaves, Mishap::Dies, Mishap::Stalls]) {
+                    // After the faults it joins once more, with batches that are large enough to drain the group.
+                    let mishaps = [Mishap::Leaves, Mishap::Dies, Mishap::Stalls];
+                    match if until.is_over() { Mishap::Leaves } else { *self.rng.pick(&mishaps) } {
                         Mishap::Leaves => {
                             checker.mark("group member left");
                             self.requests.close_channel();
@@ -111,7 +117,7 @@ impl Member<'_> {
                         Mishap::Stalls => {
                             checker.mark("group member stalled");
                             sleep(self.rng.time(Duration::ZERO, Duration::from_millis(3 * settings.ack_timeout_millis))).await;
-                            mishap_at = (!until.is_over()).then(|| Instant::now() + self.rng.time(Duration::ZERO, MISHAP_WITHIN));
+                            mishap_at = Some(Instant::now() + self.rng.time(Duration::ZERO, MISHAP_WITHIN));
                         }
                     }
                 }
@@ -120,9 +126,13 @@ impl Member<'_> {
         }
     }
 
-    fn receive(&mut self, ConsumeResponse { batch_id, epoch, journals }: ConsumeResponse) {
+    fn receive(&mut self, ConsumeResponse { batch_id, epoch, journals, paused }: ConsumeResponse) {
+        let Group { checker, name, plan, .. } = self.group;
         if batch_id == 0 {
+            self.is_paused = !paused.is_empty();
             return;
+        } else if self.is_paused {
+            return checker.report(("G10", format!("group {name} said that it is paused, and then sent batch {batch_id}")));
         }
         let event = |event| Event::of(&StoredEvent::try_from(event).expect("a delivered event is well formed"));
         let journals = journals.into_iter().map(|part| (part.persistence_id, part.events.into_iter().map(event).collect()));
@@ -130,19 +140,22 @@ impl Member<'_> {
         let has_poison =
             batch.journals.iter().any(|(id, events)| events.iter().any(|event| self.group.is_poison(id, event.write_first)));
         self.processing.insert((Instant::now() + self.rng.time(Duration::ZERO, PROCESSING_MAX), batch_id), has_poison);
-        self.group.checker.check_group(&self.group.name, |checker, log| checker.delivered(log, self.id, batch));
+        checker.check_group(name, |checker, log| {
+            let epoch = injected_bugs::batch_epoch(plan.bug, epoch, checker.coordinator_of(epoch));
+            checker.delivered(log, self.id, Batch { epoch, ..batch })
+        });
     }
 
     fn answer(&mut self) {
         let Some(((_, batch_id), has_poison)) = self.processing.pop_first() else { return };
-        let Group { checker, until, name, .. } = self.group;
-        let fails = has_poison || (!until.is_over() && self.rng.chance(self.fail_chance));
+        let Group { checker, until, name, outage, .. } = self.group;
+        let fails = has_poison || self.group.is_during(outage) || (!until.is_over() && self.rng.chance(self.fail_chance));
         checker.check_group(name, |checker, _| {
             checker.answered(self.id, batch_id, !fails, now());
             Ok(())
         });
         checker.mark(if fails { "group batch failed" } else { "group batch acknowledged" });
-        let kind = if fails { Kind::Fail(Fail { batch_id, error: "injected".to_owned() }) } else { Kind::Ack(batch_id) };
+        let kind = if fails { Kind::Fail(Fail { batch_id, error: ERROR.to_owned() }) } else { Kind::Ack(batch_id) };
         // If the stream has ended, its responses end too.
         let _ = self.requests.unbounded_send(ConsumeRequest { kind: Some(kind) });
     }

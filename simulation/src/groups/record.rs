@@ -4,16 +4,19 @@ use bytes::Bytes;
 use prost::Message;
 
 const VERSION: u8 = 1;
+/// The epochs that one coordinator may use.
+pub(crate) const EPOCHS_PER_COORDINATOR: u64 = 1 << 16;
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Record {
+    /// Empty if the group is deleted.
     #[prost(bytes = "bytes", tag = "1")]
     pub settings: Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub cluster_id: Bytes,
     #[prost(uint32, tag = "3")]
     pub generation: u32,
-    /// The node that raised the generation.
+    /// The node of the coordinator, or 0 after an operator has created, moved or deleted the group.
     #[prost(uint64, tag = "4")]
     pub coordinator: u64,
     /// In each shard, every matching event up to this position is finished, unless its id is held.
@@ -26,6 +29,17 @@ pub(crate) struct Record {
     pub deleted_events: u64,
     #[prost(message, repeated, tag = "8")]
     pub holds: Vec<Hold>,
+    /// The first epoch of the coordinator, which identifies it.
+    #[prost(uint64, tag = "9")]
+    pub epoch: u64,
+    #[prost(int32, tag = "10")]
+    pub paused: i32,
+    #[prost(uint64, repeated, tag = "11")]
+    pub counted: Vec<u64>,
+    #[prost(uint64, repeated, tag = "12")]
+    pub counted_events: Vec<u64>,
+    #[prost(uint64, repeated, tag = "13")]
+    pub waiting: Vec<u64>,
 }
 
 /// An id whose events are finished up to the one before this.
@@ -37,8 +51,10 @@ pub(crate) struct Hold {
     pub sequence_number: u64,
     #[prost(uint64, tag = "3")]
     pub position: u64,
+    /// Set while it is parked.
     #[prost(string, optional, tag = "4")]
     pub error: Option<String>,
+    /// The end of the write at which it is parked or failing, or 0.
     #[prost(uint64, tag = "5")]
     pub last_sequence_number: u64,
 }
@@ -53,7 +69,13 @@ impl Record {
         record
     }
 
+    /// The holds come last.
     pub(crate) fn to_stored(&self) -> Bytes {
-        [vec![VERSION], self.encode_to_vec()].concat().into()
+        let (rest, holds) = (Self { holds: Vec::new(), ..self.clone() }, Self { holds: self.holds.clone(), ..Self::default() });
+        [vec![VERSION], rest.encode_to_vec(), holds.encode_to_vec()].concat().into()
+    }
+
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.settings.is_empty()
     }
 }

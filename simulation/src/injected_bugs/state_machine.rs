@@ -92,10 +92,7 @@ impl StateMachine for BrokenStateMachine {
                 Ok(without_changes(decided))
             }
             (Bug::HashOrder, Command::DeleteSnapshots(_)) => Ok(snapshots::reorder(self.node, decided)),
-            (Bug::GroupTakeoverLost, Command::PutRecord(put)) if groups::is_of_successor(put) => Ok(without_changes(decided)),
-            (Bug::ProgressAhead, Command::PutRecord(put)) => {
-                self.real.decide(view, &Command::PutRecord(groups::with_progress_ahead(put)), moment)
-            }
+            (bug, Command::PutRecord(_)) if bug.needs_groups() => Ok(groups::stored(bug, view.shard(), decided)),
             _ => Ok(decided),
         }
     }

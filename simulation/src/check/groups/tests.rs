@@ -1,7 +1,9 @@
+use cairn_api::v1::ConsumerGroup;
 use cairn_machine::ShardId;
 
 use super::*;
-use crate::groups::record::Hold;
+use crate::groups::ERROR;
+use crate::groups::record::{EPOCHS_PER_COORDINATOR, Hold};
 
 const EPOCH: u64 = 1 << 32;
 const SHARD: ShardId = ShardId(0);
@@ -24,7 +26,7 @@ fn stream(member: u64) -> StreamId {
 fn record(finished: u64, held_at: Option<u64>) -> Record {
     let hold = |at| Hold { persistence_id: "a".to_owned(), sequence_number: at, position: at, ..Hold::default() };
     let holds = held_at.map(hold).into_iter().collect();
-    Record { generation: 1, coordinator: 1, finished: vec![finished], holds, ..Record::default() }
+    Record { settings: "set".into(), epoch: EPOCH, coordinator: 1, finished: vec![finished], holds, ..Record::default() }
 }
 
 impl Fixture {
@@ -32,6 +34,7 @@ impl Fixture {
         let mut group = GroupChecker::new(GroupSettings::default());
         (1..=4).for_each(|number| group.stored("a", SHARD, event(number), &[]));
         (1..=5).for_each(|member| group.joined(stream(member), 4));
+        group.recorded(Record { epoch: 0, coordinator: 0, ..record(0, None) }).expect("creates the group");
         group.recorded(record(0, None)).expect("passes no event");
         Self { log: Log::default(), group }
     }
@@ -53,7 +56,7 @@ impl Fixture {
     fn delete_first(mut self) -> Self {
         self.log.applied(1, SHARD, 7, Duration::from_secs(1));
         self.log.deleted("a", 7, 1);
-        self.group.deleted("a", 1);
+        self.group.deleted("a", 1, 0);
         self
     }
 }
@@ -113,6 +116,42 @@ fn id_moves_only_with_a_new_epoch_and_an_answer_or_removal() {
 #[test]
 fn deleted_event_may_be_sent_only_shortly_after_its_deletion() {
     assert_eq!([2, 5].map(|member| Fixture::new().delete_first().deliver(member, 1, 0, &[1])), [None, Some("G5")]);
+}
+
+#[test]
+fn id_is_parked_only_after_a_success_that_follows_its_first_failure() {
+    let may_park = |mut fixture: Fixture| {
+        let mut record = record(0, Some(2));
+        (record.holds[0].error, record.holds[0].last_sequence_number) = (Some(ERROR.to_owned()), 2);
+        fixture.group.recorded(record).is_ok()
+    };
+    assert!(may_park(Fixture::new().process(1, &[1, 2], false).process(2, &[1], true).process(3, &[2], false)));
+    assert!(!may_park(Fixture::new().process(1, &[1], true).process(2, &[2], false).process(3, &[2], false)));
+    // No member has seen batch 1, which may have had the write.
+    assert!(may_park(Fixture::new().process(2, &[1], true).process(3, &[2], false)));
+    let mut retried = Fixture::new().process(1, &[1], true);
+    retried.group.retried("a", 2);
+    assert!(may_park(retried.process(2, &[2], false)));
+}
+
+#[test]
+fn deleted_events_are_at_least_those_that_were_never_acknowledged() {
+    let allowed = |fixture: Fixture| {
+        [0, 1, 2].map(|deleted_events| fixture.group.described(&ConsumerGroup { deleted_events, ..Default::default() }).is_ok())
+    };
+    assert_eq!(allowed(Fixture::new().delete_first()), [false, true, false]);
+    assert_eq!(allowed(Fixture::new().process(1, &[1], true).delete_first()), [true, true, false]);
+}
+
+#[test]
+fn seek_raises_the_epoch_keeps_the_pause_and_owes_events_again() {
+    let seek = |epoch, paused| {
+        let mut group = Fixture::new().process(1, &[1, 2, 3, 4], true).group;
+        let checked = group.recorded(Record { coordinator: 0, epoch, paused, ..record(1, None) });
+        checked.map(|()| group.why_not_drained().is_some_and(|why| why.starts_with("event 2"))).map_err(|(property, _)| property)
+    };
+    let next = EPOCH + EPOCHS_PER_COORDINATOR;
+    assert_eq!([seek(next, 0), seek(next - 1, 0), seek(next, 1)], [Ok(true), Err("G9"), Err("G10")]);
 }
 
 #[test]
