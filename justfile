@@ -65,8 +65,12 @@ dotnet-bench *arguments:
     cargo build --release
     CAIRN="${CARGO_TARGET_DIR:-$PWD/target}/release/cairn" dotnet run -c Release --project client/dotnet/bench -- {{arguments}}
 
+# Let 1,000 members join and leave a consumer group with a backlog of this many ids. Needs an idle machine.
+large-group ids="1000000":
+    GROUP_IDS={{ids}} cargo test --workspace --test processes -- --ignored --nocapture group_scale::
+
 # Run the checks that are too slow for `check`.
-slow: compat migrations jvm-versions (fuzz "60")
+slow: compat migrations jvm-versions large-group (fuzz "60")
     cargo simulate run --seeds 200
     cargo simulate run --seeds 50 --backup
     cargo simulate run --seeds 100 --groups

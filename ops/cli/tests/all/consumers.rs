@@ -13,13 +13,13 @@ use tempfile::TempDir;
 use crate::support::{Cluster, Process, RunResult, run, send, wait_for};
 
 /// A cluster with the group `g`, and a working directory for its commands.
-struct Setup {
-    cluster: Cluster,
+pub struct Setup {
+    pub cluster: Cluster,
     dir: TempDir,
 }
 
 impl Setup {
-    fn new(settings: &[&str]) -> Self {
+    pub fn new(settings: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         Self::on(Cluster::dev(&dir.path().join("cluster"), &["--nodes", "1"]), dir, settings)
     }
@@ -29,40 +29,44 @@ impl Setup {
         Self { cluster, dir }
     }
 
-    fn append(&self, id: &str, payloads: &[&str]) {
+    pub fn append(&self, id: &str, payloads: &[&str]) {
         self.cluster.run(&[&["journal", "append", id], payloads].concat()).ok();
     }
 
-    fn consumer(&self, arguments: &[&str]) -> RunResult {
+    pub fn consumer(&self, arguments: &[&str]) -> RunResult {
         self.cluster.command(&[&["consumer"], arguments].concat()).current_dir(self.dir.path()).output().unwrap().into()
     }
 
     /// Runs a script until the group is idle.
-    fn drain(&self, flags: &[&str], script: &str) -> RunResult {
+    pub fn drain(&self, flags: &[&str], script: &str) -> RunResult {
         self.consumer(&[&["run", "g", "--exit-when-idle"], flags, &["--", "sh", "-c", script]].concat())
     }
 
     /// Starts a member in its own process group, as a shell does. Its standard error goes to the file `errors`.
-    fn spawn(&self, command: &[&str]) -> Process {
-        let mut member = self.cluster.command(&[&["consumer", "run", "g", "--member", "worker", "--"], command].concat());
-        member.current_dir(self.dir.path()).process_group(0).stderr(std::fs::File::create(self.path("errors")).unwrap());
+    pub fn spawn(&self, command: &[&str]) -> Process {
+        self.spawn_as("worker", "errors", command)
+    }
+
+    pub fn spawn_as(&self, label: &str, errors: &str, command: &[&str]) -> Process {
+        let mut member = self.cluster.command(&[&["consumer", "run", "g", "--member", label, "--"], command].concat());
+        member.current_dir(self.dir.path()).process_group(0).stderr(std::fs::File::create(self.path(errors)).unwrap());
         Process(member.spawn().unwrap())
     }
 
-    fn show(&self) -> Value {
+    pub fn show(&self) -> Value {
         self.consumer(&["show", "g", "-o", "json"]).json()
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    fn read(&self, name: &str) -> String {
+    pub fn read(&self, name: &str) -> String {
         std::fs::read_to_string(self.path(name)).unwrap_or_default()
     }
 
     #[track_caller]
-    fn wait_for_text(&self, name: &str, text: &str) {
+    pub fn wait_for_text(&self, name: &str, text: &str) {
         wait_for(&format!("{name} contains {text}"), || self.read(name).contains(text).then_some(()));
     }
 
@@ -73,7 +77,7 @@ impl Setup {
 }
 
 /// The payloads in the lines of events, as `id:first,second` in the order of the ids.
-fn payloads(lines: &str) -> Vec<String> {
+pub fn payloads(lines: &str) -> Vec<String> {
     let mut journals = BTreeMap::<_, Vec<_>>::new();
     for event in lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()) {
         let text = |value: &Value| value.as_str().unwrap().to_owned();
@@ -83,11 +87,11 @@ fn payloads(lines: &str) -> Vec<String> {
 }
 
 #[track_caller]
-fn assert_fails(ended: RunResult, code: i32, message: &str) {
+pub fn assert_fails(ended: RunResult, code: i32, message: &str) {
     assert!(ended.code == code && ended.err.contains(message), "{ended:?}");
 }
 
-fn exit_code(mut process: Process) -> Option<i32> {
+pub fn exit_code(mut process: Process) -> Option<i32> {
     wait_for("the process exits", || process.0.try_wait().unwrap()).code()
 }
 
@@ -102,7 +106,8 @@ fn group_delivers_matching_events_once_and_can_be_moved_and_deleted() {
     assert!(listed.contains("no members") && listed.contains(r#"tag "paid" and prefix "order|""#), "{listed}");
 
     let delivered = setup.drain(&[], "cat").ok();
-    assert_eq!(delivered, setup.cluster.run(&["-o", "json", "journal", "read", "order|1"]).ok());
+    let stored = setup.cluster.run(&["-o", "json", "journal", "read", "order|1"]).ok();
+    assert_eq!(delivered, stored.replace("}\n", ",\"generation\":0}\n"));
     assert_eq!(setup.drain(&[], "cat").ok(), "");
 
     let second: Value = serde_json::from_str(delivered.lines().nth(1).unwrap()).unwrap();
@@ -281,6 +286,9 @@ fn mistakes_name_the_remedy() {
         (&["rm", "typo"], 7, "cairn consumer ls"),
         (&["retry", "g", "a"], 7, "cairn consumer show g"),
         (&["retry", "g", ""], 3, "blank"),
+        (&["pause", "typo"], 7, "no consumer group typo"),
+        (&["resume", "typo"], 7, "no consumer group typo"),
+        (&["redeliver", "g", "a"], 7, "has no event from 1 on"),
     ] {
         assert_fails(setup.consumer(line), code, message);
     }

@@ -14,6 +14,8 @@ mod backup_trust;
 mod clocks;
 mod deployment;
 mod descriptors;
+mod group_progress;
+mod group_scale;
 mod haproxy;
 mod health;
 mod identity;

@@ -2,7 +2,9 @@
 //!
 //! These tests need the released binaries. `just compat` builds them and runs the tests.
 
+use std::cell::Cell;
 use std::fs::File;
+use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -10,6 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 
+use crate::backup::{refused, text};
+use crate::one_address::texts;
 use crate::rejoining::Machines;
 use crate::support::import::without_origins;
 use crate::support::{Cluster, Process, RunResult, cairn, wait_for, without_settings};
@@ -60,13 +64,26 @@ fn unset_shard_count(cluster: &Cluster) {
     }
 }
 
+fn append_to(file: &Path, text: &str) {
+    let file = File::options().create(true).append(true).open(file);
+    file.and_then(|mut file| file.write_all(text.as_bytes())).expect("the file is writable");
+}
+
 /// Three nodes with two shards, which the released build has bootstrapped and runs.
 fn released_cluster(dir: &Path) -> Cluster {
+    released_cluster_with(dir, "")
+}
+
+/// The same, with `settings` appended to the nodes' files.
+fn released_cluster_with(dir: &Path, settings: &str) -> Cluster {
     let dev = Cluster::dev_with(Build::Released.command(), dir, &["--shards", "2"]);
     let mut cluster = Cluster::not_started(dir, &dev.endpoints, 3);
     assert_eq!(dev.stop(), 0);
     unset_shard_count(&cluster);
-    (1..=3).for_each(|node| cluster.start_node_with(node, Build::Released.command()));
+    for node in 1..=3 {
+        append_to(&cluster.settings_file(node), settings);
+        cluster.start_node_with(node, Build::Released.command());
+    }
     wait_until_healthy(&cluster);
     cluster
 }
@@ -344,4 +361,112 @@ fn node_that_replaces_itself_does_not_end_the_rollback() {
 
     restart(&mut machines, 3, "new-volume", Build::Released, [1, 2, 4]);
     assert_eq!(machines.cluster.ready()["nodes"][2]["version"], Build::Released.version());
+}
+
+#[test]
+#[ignore = "needs the released binary: run `just compat`"]
+fn released_group_continues_through_a_rolling_upgrade_and_a_rollback() {
+    /// Logs the epoch and the events of each batch that it accepts.
+    const HANDLER: &str = r#"b=$(cat); case $b in *poison*) echo no good >&2; exit 1;; esac
+                             echo $CAIRN_CONSUMER_EPOCH >> epochs; printf '%s\n' "$b" >> events"#;
+    let dir = ClusterDir::new();
+    let mut cluster = released_cluster(&dir.cluster());
+    let (endpoints, files) = (cluster.endpoints.clone(), cluster.dir.clone());
+    let run = |line: &str| Build::Released.run(&endpoints, &Vec::from_iter(line.split(' ')));
+    let read = |name: &str| std::fs::read_to_string(files.join(name)).unwrap_or_default();
+    let show = || serde_json::from_str::<serde_json::Value>(&run("-o json consumer show g").out).ok();
+    run("consumer create g --attempts 1").ok();
+    run("journal append early once").ok();
+    run("journal append bad poison waiting").ok();
+    let mut member = Build::Released.command();
+    member.args(["consumer", "run", "g", "--", "sh", "-c", HANDLER]).env("CAIRN_ENDPOINTS", &endpoints).current_dir(&files);
+    let member = Process(member.stderr(File::create(files.join("member.log")).expect("a log")).spawn().expect("the binary runs"));
+
+    let written = Cell::new(0);
+    let deliver_another = || {
+        written.update(|number| number + 1);
+        run(&format!("journal append good event-{}", written.get())).ok();
+        wait_for("the event arrives", || read("events").contains(&format!("\"event-{}\"", written.get())).then_some(()));
+    };
+    let parked = wait_for("the id is parked", || {
+        deliver_another();
+        Some(show()?["parked"].clone()).filter(|parked| parked[0]["persistence_id"] == "bad")
+    });
+    // A retry returns once the progress is stored, even if it releases nothing.
+    run("consumer retry g early");
+    for build in [Build::Current, Build::Released, Build::Current] {
+        roll(&mut cluster, build, deliver_another);
+        assert_eq!(wait_for("the group is described", show)["parked"], parked);
+    }
+    cluster.run(&["cluster", "finish-upgrade"]).ok();
+    deliver_another();
+    run("consumer skip g bad").ok();
+    wait_for("the event behind the parked one arrives", || read("events").contains("waiting").then_some(()));
+    drop(member);
+
+    let events = texts(&read("events"));
+    assert_eq!(events.iter().filter(|event| *event == "once").count(), 1, "the group never starts over: {events:?}");
+    let epochs = Vec::from_iter(read("epochs").lines().map(|epoch| epoch.parse::<u64>().expect("a number")));
+    assert!(epochs.is_sorted() && epochs.first() < epochs.last(), "{epochs:?}");
+}
+
+#[test]
+#[ignore = "needs the released binary: run `just compat`"]
+fn members_need_the_grant_consume_once_the_upgrade_is_finished() {
+    let dir = ClusterDir::new();
+    let [access, secret] = ["auth.toml", "secret"].map(|name| dir.cluster().with_file_name(name));
+    let token = |name: &str| access.with_file_name(format!("{name}.token"));
+    append_to(&secret, "known to the nodes of this test\n");
+    append_to(&access, "[anonymous]\nroles = ['admin', 'monitor']\nwrite = ['order|']\n");
+    // The last entry is the one that gets the grant.
+    for (name, prefix) in [("auditor", ""), ("support", "order|"), ("service", "")] {
+        append_to(
+            &access,
+            &Build::Released.run("", &["auth", "token", name, "--token-file", text(&token(name)), "--read", prefix]).ok(),
+        );
+    }
+    let settings = format!(
+        "\n[auth]\nfile = {:?}\ncluster_secret_file = {:?}\nallow_plaintext_tokens = true\n",
+        text(&access),
+        text(&secret)
+    );
+    let mut cluster = released_cluster_with(&dir.cluster(), &settings);
+    let endpoints = cluster.endpoints.clone();
+    let consume = |build: Build, name: &str| {
+        build
+            .run(&endpoints, &["consumer", "run", "billing", "--token-file", text(&token(name)), "--exit-when-idle", "--", "cat"])
+    };
+    let assert_service_gets = |payload: &str| {
+        Build::Released.run(&endpoints, &["journal", "append", "order|1", payload]).ok();
+        assert_eq!(texts(&consume(Build::Released, "service").ok()).last().map(String::as_str), Some(payload));
+    };
+    Build::Released.run(&endpoints, &["consumer", "create", "billing", "--prefix", "order|"]).ok();
+    assert_service_gets("on the release");
+    roll(&mut cluster, Build::Current, || {});
+    assert_service_gets("before the end of the upgrade");
+    let pause = cluster.run(&["consumer", "pause", "billing"]);
+    assert!(pause.code != 0 && pause.err.contains("cairn cluster finish-upgrade"), "{pause:?}");
+
+    let remedy = |name: &str| format!("put `consume = [\"billing\"]` under `[principals.{name}]`");
+    let named = || {
+        let ended = cluster.run(&["cluster", "finish-upgrade"]);
+        assert!(ended.code != 0 && ended.err.contains("--revoke-groups"), "{ended:?}");
+        ["auditor", "support", "service"].map(|name| ended.err.contains(&remedy(name)))
+    };
+    assert_eq!(named(), [true, false, true]);
+    assert_eq!(cluster.ready()["upgrade_finished"], false);
+    append_to(&access, "consume = [\"billing\"]\n");
+    wait_for("the grant is loaded", || (named() == [true, false, false]).then_some(()));
+    for node in endpoints.split(',') {
+        let finish = || Build::Current.run(node, &["cluster", "finish-upgrade"]);
+        wait_for("every node has the grant", || (!finish().err.contains(&remedy("service"))).then_some(()));
+    }
+
+    cluster.run(&["cluster", "finish-upgrade", "--revoke-groups"]).ok();
+    cluster.run(&["journal", "append", "order|1", "not for the auditor"]).ok();
+    for build in [Build::Released, Build::Current] {
+        refused(consume(build, "auditor"), 3, &remedy("auditor"));
+    }
+    assert_eq!(texts(&consume(Build::Released, "service").ok()).last().map(String::as_str), Some("not for the auditor"));
+    cluster.run(&["consumer", "pause", "billing"]).ok();
 }
