@@ -19,9 +19,9 @@ use crate::processes::Cli;
 /// Events in each journal.
 pub const EVENTS: u64 = 10;
 pub const TAGS: u64 = 10;
-const EVENT_BYTES: usize = 256;
+pub const EVENT_BYTES: usize = 256;
 const SNAPSHOT_BYTES: usize = 1024;
-const IN_FLIGHT: usize = 128;
+pub const IN_FLIGHT: usize = 128;
 /// Both plugins read this serializer's payloads as byte arrays.
 const BYTES_SERIALIZER: i32 = 4;
 
@@ -167,7 +167,7 @@ pub async fn fill_long(cairn: &Cairn, journals: u64) -> Result<(), Error> {
     Ok(())
 }
 
-fn payload(bytes: usize) -> Payload {
+pub fn payload(bytes: usize) -> Payload {
     Payload { serializer_id: BYTES_SERIALIZER, bytes: cairn_bench::payload(bytes), ..Payload::default() }
 }
 
@@ -175,7 +175,7 @@ fn cart(number: u64) -> String {
     format!("Cart|{number}")
 }
 
-async fn write(cairn: &Cairn, id: &str, atomic_writes: Vec<Vec<Event>>) -> Result<(), Error> {
+pub async fn write(cairn: &Cairn, id: &str, atomic_writes: Vec<Vec<Event>>) -> Result<(), Error> {
     let (persistence_id, writer) = (PersistenceId::new(id)?, WriterId::new("features")?);
     cairn.write(&Write { persistence_id, writer, epoch: None, after: None, atomic_writes }).await.map(drop)
 }

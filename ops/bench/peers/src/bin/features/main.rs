@@ -1,8 +1,9 @@
 //! Times each feature through each client, on an input and on one ten times larger, and checks every result.
 //!
-//! `ops/docs/performance.md` has the method. [`measure`] is the whole scenario.
+//! `ops/docs/performance.md` has the method. [`measure`] and [`failing::measure`] are the whole scenario.
 
 mod clients;
+mod failing;
 mod processes;
 
 use std::fmt::Write as _;
@@ -29,6 +30,9 @@ struct Arguments {
     /// The clients, besides the CLI.
     #[arg(long, value_delimiter = ',', default_value = "rust,pekko,akka-net")]
     through: Vec<Through>,
+    /// Measure only the consumer group with failing ids.
+    #[arg(long, conflicts_with_all = ["journals", "through", "document"])]
+    only_failing_ids: bool,
     /// The cairn binary.
     #[arg(long, default_value_os_t = built_binary())]
     cairn: PathBuf,
@@ -113,14 +117,19 @@ fn with_table(page: &Path, table: &str) -> Result<String> {
 async fn table(arguments: &Arguments) -> Result<String> {
     let binary = arguments.cairn.canonicalize().with_context(|| format!("find {}", arguments.cairn.display()))?;
     let disk = RealDisk::find(arguments.dir.as_deref())?;
-    for through in &arguments.through {
+    for through in arguments.through.iter().filter(|_| !arguments.only_failing_ids) {
         through.build().await?;
     }
     let (sizes, mut runs) = ([arguments.journals, 10 * arguments.journals], Vec::new());
-    for journals in sizes {
-        eprintln!("{journals} journals");
+    for (journals, ids) in sizes.into_iter().zip(failing::IDS) {
         let dir = tempfile::Builder::new().prefix("cairn-features-").tempdir_in(disk.path())?;
-        runs.push(measure(Cli::new(&binary, dir.path()), &arguments.through, journals).await?);
+        let mut timings = Timings::default();
+        if !arguments.only_failing_ids {
+            eprintln!("{journals} journals");
+            timings = measure(Cli::new(&binary, dir.path()), &arguments.through, journals).await?;
+        }
+        failing::measure(Cli::new(&binary, dir.path()), ids, &mut timings).await?;
+        runs.push(timings);
     }
     let (Machine { processors, processor, .. }, [small, large]) = (Machine::this(), sizes);
     let mut table = format!(

@@ -66,7 +66,7 @@ impl Cli {
         report.pointer(field).and_then(|number| number.as_u64()).with_context(|| format!("no {field} in {report}"))
     }
 
-    fn command(&self, words: &str) -> Command {
+    pub fn command(&self, words: &str) -> Command {
         let mut command = Command::new(&self.binary);
         // The caller's variables and contexts could select another cluster, or change the settings.
         command.env_clear().envs((!self.endpoints.is_empty()).then_some(("CAIRN_ENDPOINTS", &self.endpoints)));
