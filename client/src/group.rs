@@ -94,8 +94,8 @@ impl Group {
         Self { client, name }
     }
 
-    /// Creates the group. Returns `false` if it exists with the same settings, possibly from an earlier attempt of this call. Its
-    /// progress is then kept, whatever [`NewGroup::start`] says.
+    /// Creates the group. Returns `false` if it exists with the same filter and the limits that are given, possibly
+    /// from an earlier attempt of this call. Its progress is then kept, whatever [`NewGroup::start`] says.
     ///
     /// # Errors
     ///
@@ -103,7 +103,7 @@ impl Group {
     /// - [`Error::Rejected`] if the group exists with other settings, or there are too many groups.
     pub async fn create(&self, group: NewGroup) -> Result<bool, Error> {
         let (settings, start) = (Some(group.settings()?), Some(group.start.into()));
-        let request = v1::CreateGroupRequest { group: self.name.clone(), settings, start };
+        let request = v1::CreateGroupRequest { group: self.name.clone(), settings, start, change_id: self.change_id() };
         let send = |mut groups: Stub, request| async move { groups.create(request).await };
         Ok(call(&self.client, Effect::Command, &mut false, request, send).await?.created)
     }
@@ -132,7 +132,13 @@ impl Group {
     ) -> Result<(), Error> {
         let v1::GroupSettings { ack_timeout_millis, attempts_max, parked_max, .. } =
             NewGroup { ack_timeout, attempts_max, parked_max, ..NewGroup::default() }.settings()?;
-        let request = v1::UpdateGroupRequest { group: self.name.clone(), ack_timeout_millis, attempts_max, parked_max };
+        let request = v1::UpdateGroupRequest {
+            group: self.name.clone(),
+            ack_timeout_millis,
+            attempts_max,
+            parked_max,
+            change_id: self.change_id(),
+        };
         let send = |mut groups: Stub, request| async move { groups.update(request).await };
         call(&self.client, Effect::Command, &mut false, request, send).await.map(drop)
     }
@@ -143,7 +149,7 @@ impl Group {
     ///
     /// [`Error::Unknown`] if the group may have been moved.
     pub async fn seek(&self, to: GroupStart) -> Result<(), Error> {
-        let request = v1::SeekGroupRequest { group: self.name.clone(), to: Some(to.into()) };
+        let request = v1::SeekGroupRequest { group: self.name.clone(), to: Some(to.into()), change_id: self.change_id() };
         let send = |mut groups: Stub, request| async move { groups.seek(request).await };
         call(&self.client, Effect::Command, &mut false, request, send).await.map(drop)
     }
@@ -199,7 +205,8 @@ impl Group {
     /// [`Error::NotFound`] if the id has no such event or later one, and [`Error::Invalid`] if it is outside the group's prefix.
     pub async fn redeliver(&self, persistence_id: impl Into<String>, from: SequenceNumber) -> Result<(), Error> {
         let persistence_id = parse_persistence_id(persistence_id)?.as_str().to_owned();
-        let request = v1::RedeliverRequest { group: self.name.clone(), persistence_id, from: from.to_wire() };
+        let request =
+            v1::RedeliverRequest { group: self.name.clone(), persistence_id, from: from.to_wire(), change_id: self.change_id() };
         let send = |mut groups: Stub, request| async move { groups.redeliver(request).await };
         call(&self.client, Effect::Command, &mut false, request, send).await.map(drop)
     }
@@ -222,8 +229,12 @@ impl Group {
         self.set_paused(false).await
     }
 
+    fn change_id(&self) -> u64 {
+        self.client.router().random_u64()
+    }
+
     async fn set_paused(&self, paused: bool) -> Result<(), Error> {
-        let request = v1::SetPausedRequest { group: self.name.clone(), paused };
+        let request = v1::SetPausedRequest { group: self.name.clone(), paused, change_id: self.change_id() };
         let send = |mut groups: Stub, request| async move { groups.set_paused(request).await };
         call(&self.client, Effect::Command, &mut false, request, send).await.map(drop)
     }
@@ -234,7 +245,7 @@ impl Group {
     ///
     /// [`Error::Unknown`] if the group may have been deleted.
     pub async fn delete(&self) -> Result<(), Error> {
-        let request = v1::DeleteGroupRequest { group: self.name.clone() };
+        let request = v1::DeleteGroupRequest { group: self.name.clone(), change_id: self.change_id() };
         let (send, mut may_be_applied) = (|mut groups: Stub, request| async move { groups.delete(request).await }, false);
         match call(&self.client, Effect::Command, &mut may_be_applied, request, send).await {
             Err(Error::NotFound { .. }) if may_be_applied => Ok(()),

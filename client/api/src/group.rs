@@ -65,7 +65,8 @@ impl ConsumerGroup {
             add(&why, with_values("consumer show", &[name]));
         }
         if state == GroupState::Stopped {
-            let why = "The group delivers nothing, because it cannot park another id. Fix the cause, and then run:";
+            let why = "The group delivers nothing, because it cannot park another id: the limits are `consumer set --parked-max`, and \
+                       24 KiB of their names and errors. Fix the cause, and then run:";
             add(why, with_values("consumer retry", &[name]));
         } else if !self.parked.is_empty() {
             let why = "The events of a parked id wait, and are not in the lag. Fix the cause, and then run:";

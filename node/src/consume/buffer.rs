@@ -32,7 +32,7 @@ pub(super) struct Event {
 
 impl Event {
     /// The memory that it takes.
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.encoded.len() + EVENT_OVERHEAD_BYTES
     }
 }

@@ -145,7 +145,7 @@ struct Saving<'a> {
 struct Coordinator<'a> {
     core: &'a Arc<Core>,
     name: &'a PersistenceId,
-    /// The record as of the start, without its holds.
+    /// The record as of the start, without its holds. Only `changes` is kept current.
     group: StoredGroup,
     /// The end of the upgrade ends the coordinator, so that its members are authorized again.
     was_upgraded: bool,
@@ -300,8 +300,8 @@ impl<'a> Coordinator<'a> {
                 let number = cairn_api::sequence_number("sequence_number", skip.sequence_number)?;
                 self.dispatcher.skip(&PersistenceId::new(skip.persistence_id)?, number).map(|()| 1)
             }
-            Action::SetPaused(is_paused) => {
-                if is_paused != (self.dispatcher.paused() != PauseReason::None) {
+            Action::SetPaused(v1::SetPausedRequest { paused: is_paused, change_id, .. }) => {
+                if self.group.begin_change(change_id) && is_paused != (self.dispatcher.paused() != PauseReason::None) {
                     self.dispatcher.set_paused(if is_paused { PauseReason::Operator } else { PauseReason::None });
                     let notice = self.pause_notice();
                     self.members.values().for_each(|member| _ = member.deliveries.send(Delivery::Paused(notice.clone())));
@@ -387,9 +387,10 @@ impl<'a> Coordinator<'a> {
         let mut progress = self.dispatcher.buffer.progress();
         self.reading.add_to(&mut progress);
         self.charge(self.members.len() + progress.holds.len());
-        let StoredGroup { settings, cluster_id, generation, coordinator, epoch, .. } = self.group.clone();
+        let StoredGroup { settings, cluster_id, generation, coordinator, epoch, changes, .. } = self.group.clone();
         let paused = self.dispatcher.paused().into();
-        let record = record::encode(&StoredGroup { settings, cluster_id, generation, coordinator, epoch, paused, ..progress });
+        let record =
+            record::encode(&StoredGroup { settings, cluster_id, generation, coordinator, epoch, changes, paused, ..progress });
         if record != self.saved || !self.actions.is_empty() {
             let done = save(self.core, self.name, self.saved.clone(), record.clone()).boxed();
             self.saving = Some(Saving { record, done, actions: std::mem::take(&mut self.actions) });

@@ -287,6 +287,7 @@ impl Dispatcher {
         member.turn = (1..=has_work.len()).map(|step| (member.turn + step) % has_work.len()).find(|turn| has_work[*turn])?;
         let mut sent = Sent { id: self.last_batch + 1, at: now, parts: Vec::new(), failed_after: None, suspects: 0 };
         match member.turn {
+            0 if is_outage && room.events == 0 => take_probe(&self.buffer, &mut queues.searches, &mut sent),
             0 => take_search(&self.buffer, &mut queues.searches, room, &mut sent),
             1 => take_ready(&self.buffer, &mut queues.ready, room, &mut sent),
             _ => {
@@ -319,9 +320,10 @@ impl Dispatcher {
     pub(super) fn ack(&mut self, member: MemberId, batch: BatchId, now: Instant) -> Option<usize> {
         let sent = self.take_sent(member, batch, now)?;
         let (events, timeout) = (sent.events(), self.ack_timeout());
+        let has_recovered = self.failures.has_failed_alone(&sent.parts[0].id);
         let record = &mut self.members.get_mut(&member)?.record;
         self.is_assignment_stale |= record.is_suspect();
-        record.succeeded(batch, events, now - sent.at < timeout / 4);
+        record.succeeded((!has_recovered).then_some(batch), events, now - sent.at < timeout / 4);
         self.failures.succeeded();
         for Part { id, events } in sent.parts {
             self.end_failure(&id);
@@ -398,6 +400,15 @@ fn take_search(buffer: &Buffer, searches: &mut VecDeque<Search>, mut room: Size,
     if !parts.is_empty() {
         searches.push_front(Search { parts, failed_after });
     }
+}
+
+/// Takes the last id of the largest search. The failing ids may all be from one run of bad events, and this is the furthest from it.
+fn take_probe(buffer: &Buffer, searches: &mut VecDeque<Search>, sent: &mut Sent) {
+    if let Some(largest) = searches.iter_mut().filter(|search| search.parts.len() > 1).max_by_key(|search| search.parts.len()) {
+        let probe = Search { parts: Vec::from_iter(largest.parts.pop()), failed_after: largest.failed_after };
+        searches.push_front(probe);
+    }
+    take_search(buffer, searches, Size::default(), sent);
 }
 
 /// How many of an id's events go into a batch, at most `events_max` unless that is inside its first write. Reduces `room`.

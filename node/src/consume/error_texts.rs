@@ -9,7 +9,6 @@ use super::{groups, record};
 use crate::core::Core;
 use crate::error::rpc_error::from_store_error;
 use crate::network::proto::StoredHold;
-use crate::network::proto::group_request::Action;
 
 /// Takes the place of a text. A parked id must have one.
 const GONE: &str = "(removed with its event)";
@@ -33,8 +32,7 @@ pub(crate) async fn erase(core: &Core) -> Result<(), Failure> {
     for name in core.shards.iter().flat_map(|shard| record::names(core, shard)) {
         let deadline = Instant::now() + core.settings.request_deadline();
         // An id may have been parked since the last save.
-        let described =
-            groups::manage(core, name.as_str(), Some(Action::Store(true)), deadline).await.ok().and_then(|done| done.group);
+        let described = groups::store_progress(core, &name, deadline).await;
         // A coordinator keeps the texts of failures in memory, and starts again when its record changes.
         let restarts = core.shard_of(&name).group.is_leader()
             && described.is_some_and(|group| !group.last_error.is_empty() || !group.failing.is_empty());

@@ -24,20 +24,24 @@ use crate::read::offset_at;
 const DESCRIBED_MAX: usize = 16;
 
 pub(crate) async fn create(core: &Core, request: v1::CreateGroupRequest, deadline: Instant) -> Result<bool, Failure> {
-    let (name, settings) = (record::name(&request.group)?, Some(record::settings(request.settings.unwrap_or_default())?));
+    let (name, given) = (record::name(&request.group)?, request.settings.unwrap_or_default());
+    let settings = Some(record::settings(given.clone())?);
     let start = request.start.and_then(|start| start.kind).unwrap_or(group_start::Kind::Beginning(true));
     loop {
         if let Some(stored) = record::current(core, &name, deadline).await? {
             let remedy = "`cairn consumer set` changes its limits, and another filter needs another group";
             let other = || Failure::new(Reason::Conflict, format!("group {name} exists with other settings; {remedy}"));
-            return if record::decode(&name, stored)?.settings == settings { Ok(false) } else { Err(other()) };
+            let present = record::decode(&name, stored)?.settings.unwrap_or_default();
+            return if or_limits_of(given, &present) == present { Ok(false) } else { Err(other()) };
         }
         let store = core.shard_of(&name).store();
         let deleted = store.record(&name).filter(|stored| record::is_deleted(stored));
-        let mut group = StoredGroup { settings: settings.clone(), ..starting_at(core, start, deadline).await? };
-        if let Some(deleted) = deleted.clone().map(|stored| record::decode(&name, stored)).transpose()? {
-            (group.epoch, group.generation) = (deleted.epoch, deleted.generation);
+        let mut group = deleted.clone().map(|stored| record::decode(&name, stored)).transpose()?.unwrap_or_default();
+        if !group.begin_change(request.change_id) {
+            return Ok(false);
         }
+        let group =
+            StoredGroup { settings: settings.clone(), ..at_positions(core, positions(core, start, deadline).await?, &group) };
         match replaced(record::replace(core, &name, deleted.as_ref(), Some(record::encode(&group)), deadline).await) {
             Ok(true) => return Ok(true),
             Ok(false) => {}
@@ -52,19 +56,27 @@ pub(crate) async fn create(core: &Core, request: v1::CreateGroupRequest, deadlin
     }
 }
 
-pub(crate) async fn set_limits(core: &Core, request: &v1::UpdateGroupRequest, deadline: Instant) -> Result<(), Failure> {
+/// Takes each limit that is not given from `old`.
+fn or_limits_of(given: v1::GroupSettings, old: &v1::GroupSettings) -> v1::GroupSettings {
     fn or_old<N: Default + PartialEq>(given: N, old: N) -> N {
         if given == N::default() { old } else { given }
     }
-    let name = record::name(&request.group)?;
-    update(core, &name, deadline, |mut group| {
+    v1::GroupSettings {
+        ack_timeout_millis: or_old(given.ack_timeout_millis, old.ack_timeout_millis),
+        attempts_max: or_old(given.attempts_max, old.attempts_max),
+        parked_max: or_old(given.parked_max, old.parked_max),
+        ..given
+    }
+}
+
+pub(crate) async fn set_limits(core: &Core, request: &v1::UpdateGroupRequest, deadline: Instant) -> Result<(), Failure> {
+    let &v1::UpdateGroupRequest { ref group, ack_timeout_millis, attempts_max, parked_max, change_id } = request;
+    let name = record::name(group)?;
+    store_progress(core, &name, deadline).await;
+    update(core, &name, change_id, deadline, |mut group| {
         let old = group.settings.take().unwrap_or_default();
-        group.settings = Some(record::settings(v1::GroupSettings {
-            ack_timeout_millis: or_old(request.ack_timeout_millis, old.ack_timeout_millis),
-            attempts_max: or_old(request.attempts_max, old.attempts_max),
-            parked_max: or_old(request.parked_max, old.parked_max),
-            ..old
-        })?);
+        let given = v1::GroupSettings { ack_timeout_millis, attempts_max, parked_max, ..old.clone() };
+        group.settings = Some(record::settings(or_limits_of(given, &old))?);
         Ok(Some(group))
     })
     .await
@@ -74,21 +86,18 @@ pub(crate) async fn seek(core: &Core, request: v1::SeekGroupRequest, deadline: I
     let name = record::name(&request.group)?;
     let to = request.to.and_then(|to| to.kind).ok_or_else(|| Failure::new(Reason::Invalid, "to: must be set"))?;
     record::current(core, &name, deadline).await?.ok_or_else(|| record::not_found(&name))?;
-    let start = starting_at(core, to, deadline).await?;
-    update(core, &name, deadline, |old| {
-        let (paused, StoredGroup { settings, generation, epoch, deleted_events, .. }) = (old.paused_in(core).into(), old);
-        Ok(Some(StoredGroup { settings, generation, epoch, deleted_events, paused, ..start.clone() }))
+    let finished = positions(core, to, deadline).await?;
+    update(core, &name, request.change_id, deadline, |old| {
+        let (paused, moved) = (old.paused_in(core).into(), at_positions(core, finished.clone(), &old));
+        Ok(Some(StoredGroup { settings: old.settings, deleted_events: old.deleted_events, paused, ..moved }))
     })
     .await
 }
 
 /// A record without settings stays, so that a group of the same name gets higher epochs. Release 0.3.0 would take it for a group.
-pub(crate) async fn delete(core: &Core, name: &str, deadline: Instant) -> Result<(), Failure> {
-    let name = record::name(name)?;
-    update(core, &name, deadline, |StoredGroup { generation, epoch, .. }| {
-        Ok(core.shard_of(&name).is_upgraded().then(|| StoredGroup { generation, epoch, ..StoredGroup::default() }))
-    })
-    .await
+pub(crate) async fn delete(core: &Core, request: &v1::DeleteGroupRequest, deadline: Instant) -> Result<(), Failure> {
+    let name = record::name(&request.group)?;
+    update(core, &name, request.change_id, deadline, |old| Ok(core.shard_of(&name).is_upgraded().then(|| old.history()))).await
 }
 
 pub(crate) async fn set_paused(core: &Core, request: &v1::SetPausedRequest, deadline: Instant) -> Result<(), Failure> {
@@ -98,19 +107,29 @@ pub(crate) async fn set_paused(core: &Core, request: &v1::SetPausedRequest, dead
         let message = "a node of the previous release would ignore a pause; run `cairn cluster finish-upgrade` first";
         return Err(Failure::new(Reason::Unsafe, message));
     }
-    manage(core, &request.group, Some(Action::SetPaused(request.paused)), deadline).await.map(drop)
+    manage(core, &request.group, Some(Action::SetPaused(request.clone())), deadline).await.map(drop)
+}
+
+/// Has the coordinator save, so that its successor repeats as little as possible. Returns the group's description if it did.
+pub(super) async fn store_progress(core: &Core, name: &PersistenceId, deadline: Instant) -> Option<v1::ConsumerGroup> {
+    manage(core, name.as_str(), Some(Action::Store(true)), deadline).await.ok()?.group
 }
 
 /// Replaces an existing record. Its coordinator may save in between, and stops when it sees the change.
 pub(super) async fn update(
     core: &Core,
     name: &PersistenceId,
+    change_id: u64,
     deadline: Instant,
     change: impl Fn(StoredGroup) -> Result<Option<StoredGroup>, Failure>,
 ) -> Result<(), Failure> {
     loop {
         let old = record::current(core, name, deadline).await?.ok_or_else(|| record::not_found(name))?;
-        let mut new = change(record::decode(name, old.clone())?)?;
+        let mut group = record::decode(name, old.clone())?;
+        if !group.begin_change(change_id) {
+            return Ok(());
+        }
+        let mut new = change(group)?;
         new.iter_mut().for_each(|new| new.raise_epoch(core.clock.now()));
         if replaced(record::replace(core, name, Some(&old), new.as_ref().map(record::encode), deadline).await)? {
             return Ok(());
@@ -123,9 +142,9 @@ pub(super) fn replaced(outcome: Result<(), Failure>) -> Result<bool, Failure> {
     outcome.map(|()| true).or_else(|failure| if failure.reason() == Reason::Conflict { Ok(false) } else { Err(failure) })
 }
 
-/// A record without settings.
-async fn starting_at(core: &Core, start: group_start::Kind, deadline: Instant) -> Result<StoredGroup, Failure> {
-    let finished: Vec<u64> = match start {
+/// The position of a start in each shard.
+async fn positions(core: &Core, start: group_start::Kind, deadline: Instant) -> Result<Vec<u64>, Failure> {
+    Ok(match start {
         group_start::Kind::Beginning(_) => vec![0; core.shards.len()],
         group_start::Kind::Now(_) => {
             try_join_all(core.shards.iter().map(|shard| core.barrier_of_member(shard, deadline))).await?;
@@ -135,9 +154,13 @@ async fn starting_at(core: &Core, start: group_start::Kind, deadline: Instant) -
             let offset = offset_at::offset_at(core, Timestamp(time), &Visible::none(), deadline).await?;
             offset.positions.into_iter().map(i64::cast_unsigned).collect()
         }
-    };
+    })
+}
+
+/// A record without settings that follows `old`.
+fn at_positions(core: &Core, finished: Vec<u64>, old: &StoredGroup) -> StoredGroup {
     let cluster_id = Bytes::copy_from_slice(core.identity.cluster_id.as_bytes());
-    Ok(StoredGroup { cluster_id, read: finished.clone(), finished, ..StoredGroup::default() })
+    StoredGroup { cluster_id, read: finished.clone(), finished, ..old.history() }
 }
 
 /// Describes one group, or all if `only` is empty, as far as the caller may see them.

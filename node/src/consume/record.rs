@@ -18,6 +18,8 @@ pub(super) const PARKED_BYTES_MAX: usize = 24 * 1024;
 pub(super) const HOLDS_BYTES_MAX: usize = 26 * 1024;
 /// The epochs that one coordinator may use.
 pub(super) const EPOCHS_PER_COORDINATOR: u64 = 1 << 16;
+/// The requests that a group remembers.
+const CHANGES_MAX: usize = 16;
 /// The first byte of a record's settings.
 const SETTINGS_KEY: u8 = 0x0a;
 
@@ -134,6 +136,19 @@ impl StoredGroup {
         self.generation = ((self.epoch + EPOCHS_PER_COORDINATOR) >> 32) as u32;
     }
 
+    /// Remembers the request that is about to change the group. False if an earlier attempt of it has done so.
+    pub(super) fn begin_change(&mut self, change_id: u64) -> bool {
+        let is_new = !self.changes.contains(&change_id);
+        self.changes.extend(Some(change_id).filter(|id| *id != 0 && is_new));
+        self.changes.drain(..self.changes.len().saturating_sub(CHANGES_MAX));
+        is_new
+    }
+
+    /// What outlasts a seek, and the group's deletion.
+    pub(super) fn history(&self) -> Self {
+        Self { generation: self.generation, epoch: self.epoch, changes: self.changes.clone(), ..Self::default() }
+    }
+
     /// Why the group is paused, even if no coordinator has seen it since a restore.
     pub(super) fn paused_in(&self, core: &Core) -> PauseReason {
         if self.cluster_id == core.identity.cluster_id.as_bytes()[..] { self.paused() } else { PauseReason::Restore }
@@ -202,10 +217,11 @@ mod tests {
     fn fields_of_release_0_4_are_stable_and_come_before_the_holds() {
         let holds = vec![StoredHold { waiting: 6, ..hold(9) }];
         let paused = PauseReason::Restore.into();
-        let group = StoredGroup { holds, epoch: 5, paused, counted: vec![40], counted_events: vec![3], ..group() };
+        let group =
+            StoredGroup { holds, epoch: 5, paused, counted: vec![40], counted_events: vec![3], changes: vec![1], ..group() };
         let stored = encode(&group);
         assert!(stored.ends_with(
-            b"\x38\x04\x48\x05\x50\x02\x5a\x01\x28\x62\x01\x03\x6a\x01\x06\x42\x0d\x0a\x01a\x10\x07\x18\x09\x22\x02no\x28\x08"
+            b"\x38\x04\x48\x05\x50\x02\x5a\x01\x28\x62\x01\x03\x6a\x01\x06\x72\x08\x01\0\0\0\0\0\0\0\x42\x0d\x0a\x01a\x10\x07\x18\x09\x22\x02no\x28\x08"
         ));
         assert!(!is_deleted(&stored) && is_deleted(&encode(&StoredGroup { epoch: 5, ..StoredGroup::default() })));
         assert_eq!(decode(&name("billing").expect("is valid"), stored), Ok(group));

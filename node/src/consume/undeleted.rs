@@ -1,9 +1,9 @@
-//! Events that a group has passed while they were deleted: finds such groups after an undelete, and delivers the events.
+//! Events that a group has passed while they were deleted or skipped: finds such groups once that is undone, and delivers the events.
 
 use std::collections::BTreeSet;
 
 use cairn_api::v1::{self, Failure, Reason};
-use cairn_machine::{PersistenceId, SequenceNumber, StoredEvent};
+use cairn_machine::{PersistenceId, SequenceNumber, Skipped, StoredEvent};
 use cairn_storage::store::Replay;
 use tokio::time::Instant;
 
@@ -37,6 +37,7 @@ pub(crate) async fn groups_that_may_lack(
     let mut next = Some(from);
     while let Some(from) = next.filter(|_| !unseen.is_empty()) {
         let read = Replay { from, to, events_max: PAGE.events, bytes_max: PAGE.bytes, include_deleted: true, ..Replay::ALL };
+        let read = Replay { skipped: Skipped::new(true, true), ..read };
         let Ok(page) = core.shard_of(id).store().read_events(id, read).await else {
             unseen.clear();
             break;
@@ -62,7 +63,8 @@ pub(crate) async fn redeliver(core: &Core, request: &v1::RedeliverRequest, deadl
         }
     };
     let StoredEvent { event, position, .. } = first_from(first_from(from).await?.write_first).await?;
-    groups::update(core, &name, deadline, |mut group| {
+    groups::store_progress(core, &name, deadline).await;
+    groups::update(core, &name, request.change_id, deadline, |mut group| {
         if group.settings.as_ref().is_some_and(|settings| !id.as_str().starts_with(&settings.persistence_id_prefix)) {
             return Err(Failure::new(Reason::Invalid, format!("{id:?} is outside the prefix of group {name}")));
         }

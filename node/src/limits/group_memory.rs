@@ -3,10 +3,10 @@
 //! Half of it is reserved, in equal parts for every group that could exist. Of the other half, a group may hold as much as is still
 //! free. So busy groups converge on equal shares, and slow ones never take all of it.
 //!
-//! Invariant: the budget is exceeded by at most [`READS_MAX`] pages, each of which may be one atomic write of the largest size.
+//! An atomic write that is larger than its group's share is kept only while the budget is not exhausted. So those cannot take the
+//! reserves of other groups.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use cairn_machine::limits::RECORDS_MAX;
 use prometheus::IntGauge;
@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 /// More would not make a group faster.
 const GROUP_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Each may return one atomic write of the largest size.
 const READS_MAX: usize = 4;
-const EXHAUSTED_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Counting backlogs pauses for this many times as long as it has run.
 const COUNT_PAUSE_FACTOR: u32 = 4;
 
@@ -60,11 +60,7 @@ impl GroupMemory {
 
     /// Waits for a group's turn to read. Hold the result until the events are added to its share.
     pub(crate) async fn admit_read(&self) -> SemaphorePermit<'_> {
-        let permit = self.reads.acquire().await.expect("the semaphore is never closed");
-        while self.is_exhausted() {
-            tokio::time::sleep(EXHAUSTED_POLL_INTERVAL).await;
-        }
-        permit
+        self.reads.acquire().await.expect("the semaphore is never closed")
     }
 
     /// When a group may count again, after a count that began at `started`. The pauses of all groups add up.
@@ -109,7 +105,7 @@ mod tests {
 
     fn fill(share: &mut Share<'_>) {
         while share.bytes < share.limit() {
-            share.set(share.bytes + 1024);
+            share.set(share.bytes + 8 * 1024);
         }
     }
 
@@ -121,14 +117,15 @@ mod tests {
         assert_eq!(shares[0].bytes, GROUP_BYTES_MAX);
         assert!(shares.iter().all(|share| share.bytes >= MIB / 4) && memory.gauge.get() <= 64 << 20);
 
-        // Once they all consume, they converge.
-        for _ in 0..200 {
+        // Those that consume converge on equal shares.
+        shares.truncate(7);
+        for _ in 0..100 {
             for share in &mut shares {
                 share.set(share.bytes / 10 * 9);
                 fill(share);
             }
         }
-        assert!(shares.iter().all(|share| share.bytes.abs_diff(MIB / 2) < MIB / 8));
+        assert!(shares.iter().all(|share| share.bytes.abs_diff(4 * MIB + MIB / 4) < MIB / 2));
         drop(shares);
         assert_eq!(memory.gauge.get(), 0);
     }

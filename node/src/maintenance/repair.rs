@@ -109,7 +109,13 @@ impl Call<'_> {
             // The repair may be stored, which any other failure would deny.
             let unknown = |error| Failure::unknown(format!("cannot list the journal's snapshots: {error}"));
             let (snapshots, recovers_without_snapshots) = self.snapshots_from(number).await.map_err(unknown)?;
+            let mut groups = Vec::new();
+            if changed && change == Change::Skip(false) {
+                let found = groups_that_may_lack(self.core, &self.id, (number, number), self.deadline).await;
+                groups = found.map_err(|failure| Failure::unknown(failure.message))?;
+            }
             return Ok(v1::RepairResponse {
+                groups,
                 changed,
                 old_sha256,
                 new_sha256,

@@ -93,7 +93,7 @@ impl Consumers for ConsumersService {
 
     async fn delete(&self, request: Request<v1::DeleteGroupRequest>) -> Result<Response<v1::GroupChanged>, Status> {
         let group = &request.get_ref().group;
-        let change = groups::delete(&self.core, group, deadline(&self.core, request.metadata()));
+        let change = groups::delete(&self.core, request.get_ref(), deadline(&self.core, request.metadata()));
         respond(&self.core, "Consumers/Delete", self.audited(&request, "consumer rm", "", format!("group {group}"), change).await)
     }
 }

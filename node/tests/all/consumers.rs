@@ -25,7 +25,7 @@ fn consumers(cluster: &Cluster, node: u64) -> ConsumersClient<Channel> {
 }
 
 pub async fn create(cluster: &Cluster, settings: GroupSettings) {
-    let request = v1::CreateGroupRequest { group: GROUP.to_owned(), settings: Some(settings), start: None };
+    let request = v1::CreateGroupRequest { group: GROUP.to_owned(), settings: Some(settings), start: None, change_id: 0 };
     eventually("the group is created", async || consumers(cluster, 1).create(request.clone()).await.ok()).await;
 }
 
@@ -35,7 +35,7 @@ pub async fn until(cluster: &Cluster, what: &str, holds: impl Fn(&v1::ConsumerGr
 }
 
 pub async fn set_paused(cluster: &Cluster, paused: bool) {
-    let request = v1::SetPausedRequest { group: GROUP.to_owned(), paused };
+    let request = v1::SetPausedRequest { group: GROUP.to_owned(), paused, change_id: 0 };
     eventually("it is paused or resumed", async || consumers(cluster, 1).set_paused(request.clone()).await.ok()).await;
 }
 
@@ -410,7 +410,7 @@ async fn slow_groups_share_one_budget_and_leave_room_for_another() {
     }
     let mut slow = Vec::new();
     for group in (0..24).map(|number| format!("slow{number}")) {
-        let request = v1::CreateGroupRequest { group: group.clone(), settings: None, start: None };
+        let request = v1::CreateGroupRequest { group: group.clone(), settings: None, start: None, change_id: 0 };
         consumers(&cluster, 1).create(request).await.expect("creates");
         let mut member = Member::try_join(&cluster, 1, Join { group, window: 1, ..Join::default() }).await.expect("joins");
         member.next().await.expect("is delivered");
@@ -424,6 +424,55 @@ async fn slow_groups_share_one_budget_and_leave_room_for_another() {
 }
 
 #[tokio::test]
+async fn oversized_writes_of_slow_groups_do_not_hold_back_another_group() {
+    let cluster = Cluster::with_settings(1, 1, |settings| settings.memory.consumer_bytes_max = 16 << 20).await;
+    write(&cluster, "large", [event(1, &vec![7; 3_600_000])]).await;
+    write(&cluster, "small", [event(1, b"x")]).await;
+    let with_prefix = |prefix: &str| GroupSettings { persistence_id_prefix: prefix.to_owned(), ..GroupSettings::default() };
+    let mut slow = Vec::new();
+    for (number, group) in (0..7).map(|number| (number, format!("slow{number}"))) {
+        let request = v1::CreateGroupRequest { group: group.clone(), settings: Some(with_prefix("large")), ..Default::default() };
+        consumers(&cluster, 1).create(request).await.expect("creates");
+        slow.push(Member::try_join(&cluster, 1, Join { group, ..Join::default() }).await.expect("joins"));
+        if number < 5 {
+            slow[number].next().await.expect("is delivered");
+        }
+    }
+    create(&cluster, with_prefix("small")).await;
+    assert_eq!(Member::join(&cluster, 1, 0).await.take(1).await, seen([("small", &[1])]));
+    // The groups that had to wait continue once memory is free.
+    slow[..5].iter().for_each(|member| member.send(Kind::Ack(1)));
+    for member in &mut slow[5..] {
+        member.take(1).await;
+    }
+}
+
+#[tokio::test]
+async fn attempt_that_arrives_after_its_retry_changes_nothing() {
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
+    let (mut client, group) = (consumers(&cluster, 1), GROUP.to_owned());
+    let creation = v1::CreateGroupRequest { group: group.clone(), change_id: 1, ..Default::default() };
+    let deletion = v1::DeleteGroupRequest { group: group.clone(), change_id: 2 };
+    let to = Some(v1::GroupStart { kind: Some(group_start::Kind::Now(true)) });
+    let seek = v1::SeekGroupRequest { group: group.clone(), to, change_id: 3 };
+    let pause = |paused, change_id| v1::SetPausedRequest { group: group.clone(), paused, change_id };
+    client.create(creation.clone()).await.expect("creates");
+    client.delete(deletion.clone()).await.expect("deletes");
+    assert!(!client.create(creation).await.expect("is known").into_inner().created);
+    create(&cluster, GroupSettings::default()).await;
+    client.seek(seek.clone()).await.expect("moves");
+    for (paused, change_id) in [(true, 4), (false, 5)] {
+        eventually("it is set", async || client.set_paused(pause(paused, change_id)).await.ok()).await;
+    }
+    write(&cluster, "a", [event(1, b"x")]).await;
+
+    client.set_paused(pause(true, 4)).await.expect("is known");
+    client.seek(seek).await.expect("is known");
+    client.delete(deletion).await.expect("is known");
+    assert_eq!(Member::join(&cluster, 1, 0).await.take(1).await, seen([("a", &[1])]));
+}
+
+#[tokio::test]
 async fn pause_is_announced_and_survives_a_seek_and_a_restart() {
     let mut cluster = Cluster::bootstrap_stable(1, 1).await;
     create(&cluster, GroupSettings::default()).await;
@@ -434,7 +483,7 @@ async fn pause_is_announced_and_survives_a_seek_and_a_restart() {
         eventually("it is told", async || Some(member.batches.message().await.ok()??.paused).filter(|text| !text.is_empty()));
     assert!(notice.await.contains("`cairn consumer resume billing`"));
     let to = Some(v1::GroupStart { kind: Some(group_start::Kind::Beginning(true)) });
-    consumers(&cluster, 1).seek(v1::SeekGroupRequest { group: GROUP.to_owned(), to }).await.expect("moves");
+    consumers(&cluster, 1).seek(v1::SeekGroupRequest { group: GROUP.to_owned(), to, change_id: 0 }).await.expect("moves");
     cluster.kill(1);
     cluster.start_all().await;
     let mut member = Member::join(&cluster, 1, 0).await;
@@ -448,13 +497,13 @@ async fn pause_is_announced_and_survives_a_seek_and_a_restart() {
 async fn epoch_rises_when_a_group_is_created_again_and_deleted_groups_take_no_place() {
     let cluster = Cluster::bootstrap_stable(1, 1).await;
     let (mut client, mut epoch) = (consumers(&cluster, 1), 0);
-    let request = |group: &str| v1::CreateGroupRequest { group: group.to_owned(), settings: None, start: None };
+    let request = |group: &str| v1::CreateGroupRequest { group: group.to_owned(), settings: None, start: None, change_id: 0 };
     write(&cluster, "a", [event(1, b"x")]).await;
     for _ in 0..3 {
         create(&cluster, GroupSettings::default()).await;
         let batch = Member::join(&cluster, 1, 0).await.next().await.expect("is delivered");
         assert!(std::mem::replace(&mut epoch, batch.epoch) < batch.epoch);
-        client.delete(v1::DeleteGroupRequest { group: GROUP.to_owned() }).await.expect("deletes");
+        client.delete(v1::DeleteGroupRequest { group: GROUP.to_owned(), change_id: 0 }).await.expect("deletes");
     }
     for number in 0..cairn_machine::limits::RECORDS_MAX {
         client.create(request(&number.to_string())).await.expect("creates");
@@ -513,7 +562,12 @@ async fn groups_are_created_once_moved_and_deleted_from_any_node() {
     write(&cluster, "a", [event(1, b"x")]).await;
     let second = cairn_testkit::stored(&cluster.write("a", 2, b"x").await).timestamp_micros;
     let start = |kind| Some(v1::GroupStart { kind: Some(kind) });
-    let request = v1::CreateGroupRequest { group: GROUP.to_owned(), settings: None, start: start(group_start::Kind::Now(true)) };
+    let request = v1::CreateGroupRequest {
+        group: GROUP.to_owned(),
+        settings: None,
+        start: start(group_start::Kind::Now(true)),
+        change_id: 0,
+    };
     assert!(eventually("the group is created", async || client.create(request.clone()).await.ok()).await.into_inner().created);
     assert!(!client.create(request.clone()).await.expect("exists").into_inner().created);
     let other = Some(GroupSettings { attempts_max: 9, ..GroupSettings::default() });
@@ -527,13 +581,15 @@ async fn groups_are_created_once_moved_and_deleted_from_any_node() {
     assert_eq!(reason(client.update(update(1_001)).await), Reason::Invalid);
     client.update(update(9)).await.expect("changes it");
     assert_eq!(reason(member.next().await), Reason::Unavailable);
+    let again = v1::CreateGroupRequest { group: GROUP.to_owned(), ..Default::default() };
+    assert!(!client.create(again).await.expect("only the given limits are compared").into_inner().created);
     member = Member::join(&cluster, node, 0).await;
     let group = until(&cluster, "it has a member", |group| group.members.len() == 1).await;
     assert_eq!(group.settings.map(|settings| (settings.attempts_max, settings.parked_max)), Some((9, 100)));
     assert!(group.positions.iter().sum::<i64>() >= 2, "it has kept its progress");
     for (to, expected) in [(group_start::Kind::Beginning(true), &[1, 2, 3][..]), (group_start::Kind::TimeMicros(second), &[2, 3])]
     {
-        client.seek(v1::SeekGroupRequest { group: GROUP.to_owned(), to: start(to) }).await.expect("moves");
+        client.seek(v1::SeekGroupRequest { group: GROUP.to_owned(), to: start(to), change_id: 0 }).await.expect("moves");
         assert_eq!(member.until_failure().await, Reason::Unavailable);
         member = Member::join(&cluster, node, 0).await;
         assert_eq!(member.take(expected.len()).await, seen([("a", expected)]));
@@ -541,7 +597,7 @@ async fn groups_are_created_once_moved_and_deleted_from_any_node() {
     member.send(Kind::Ack(99));
     assert_eq!(reason(member.next().await), Reason::Invalid);
 
-    let delete = v1::DeleteGroupRequest { group: GROUP.to_owned() };
+    let delete = v1::DeleteGroupRequest { group: GROUP.to_owned(), change_id: 0 };
     client.delete(delete.clone()).await.expect("deletes");
     assert_eq!(reason(client.delete(delete).await), Reason::NotFound);
     assert_eq!(client.list(v1::ListGroupsRequest::default()).await.expect("lists").into_inner().groups, []);

@@ -139,7 +139,7 @@ impl Drill {
             ..GroupSettings::default()
         };
         let start = Some(GroupStart { kind: Some(group_start::Kind::Now(true)) });
-        let request = v1::CreateGroupRequest { group: self.name.clone(), settings: Some(settings), start };
+        let request = v1::CreateGroupRequest { group: self.name.clone(), settings: Some(settings), start, change_id: 0 };
         target.call(async |mut client| client.create(request.clone()).await).await;
         self.write(target, (0..IDS).map(|index| (index, false)), rng).await?;
         self.await_figures(target, "without members").await?;
@@ -194,7 +194,7 @@ impl Drill {
             self.events.replace(archived.clone());
             // Only the time separates the epochs of two restores, so the cluster's must have been right.
             self.epochs.update(|(highest, _)| if self.checker.checks_times() { (highest, highest) } else { (0, 0) });
-            let request = v1::RedeliverRequest { group: self.name.clone(), persistence_id: id(good), from: 1 };
+            let request = v1::RedeliverRequest { group: self.name.clone(), persistence_id: id(good), from: 1, change_id: 0 };
             target.call(async |mut client| client.redeliver(request.clone()).await).await;
             self.write(&target, [(good, false)].into_iter(), rng).await?;
             self.with_members(&target, self.resume(&target, PauseReason::Restore)).await?;
@@ -252,7 +252,11 @@ impl Drill {
 
     /// Returns once the record is stored, even if that changes nothing.
     async fn set_paused(&self, target: &Target, paused: bool) {
-        target.call(async |mut client| client.set_paused(v1::SetPausedRequest { group: self.name.clone(), paused }).await).await;
+        target
+            .call(async |mut client| {
+                client.set_paused(v1::SetPausedRequest { group: self.name.clone(), paused, change_id: 0 }).await
+            })
+            .await;
     }
 
     /// G10, and then G6.

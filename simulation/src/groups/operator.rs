@@ -35,7 +35,8 @@ enum Change {
 /// Returns once the group exists. It starts at the beginning.
 pub(super) async fn create(group: &Group) {
     let mut rng = group.rng.stream("create");
-    let request = CreateGroupRequest { group: group.name.clone(), settings: Some(group.settings.clone()), start: None };
+    let request =
+        CreateGroupRequest { group: group.name.clone(), settings: Some(group.settings.clone()), start: None, change_id: 0 };
     loop {
         sleep(RETRY_PAUSE).await;
         let Some(mut client) = group.connect(&mut rng).await else { continue };
@@ -64,7 +65,7 @@ async fn round(group: &Group, rng: &mut SimRng) -> Option<()> {
         listed => listed.ok()?.into_inner().groups.pop()?,
     };
     if listed.state() == GroupState::Paused && (group.until.is_over() || rng.chance(0.7)) {
-        client.set_paused(SetPausedRequest { group: group.name.clone(), paused: false }).await.ok()?;
+        client.set_paused(SetPausedRequest { group: group.name.clone(), paused: false, change_id: 0 }).await.ok()?;
     }
     for BlockedJournal { persistence_id, sequence_number, last_sequence_number, .. } in listed.parked {
         let number = sequence_number.cast_unsigned();
@@ -93,17 +94,17 @@ async fn round(group: &Group, rng: &mut SimRng) -> Option<()> {
     let name = group.name.clone();
     match (*rng.weighted(&[(20, None), (3, Some(Change::Pause)), (2, Some(Change::Seek)), (1, Some(Change::Delete))]))? {
         Change::Pause => {
-            client.set_paused(SetPausedRequest { group: name, paused: true }).await.ok()?;
+            client.set_paused(SetPausedRequest { group: name, paused: true, change_id: 0 }).await.ok()?;
             group.checker.mark("group paused");
         }
         Change::Seek => {
             let kind = Some(*rng.pick(&[group_start::Kind::Beginning(true), group_start::Kind::Now(true)]));
-            client.seek(SeekGroupRequest { group: name, to: Some(GroupStart { kind }) }).await.ok()?;
+            client.seek(SeekGroupRequest { group: name, to: Some(GroupStart { kind }), change_id: 0 }).await.ok()?;
             group.checker.mark("group moved");
         }
         Change::Delete => {
             group.may_be_missing.set(true);
-            client.delete(DeleteGroupRequest { group: name }).await.ok()?;
+            client.delete(DeleteGroupRequest { group: name, change_id: 0 }).await.ok()?;
             group.checker.mark("group deleted");
         }
     }

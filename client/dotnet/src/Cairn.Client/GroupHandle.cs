@@ -1,3 +1,4 @@
+using System.Security.Cryptography;
 using Cairn.Api.V1;
 using Grpc.Core;
 
@@ -32,7 +33,7 @@ public sealed class GroupHandle
     /// <param name="cancellation">Ends the call.</param>
     public async Task<bool> CreateAsync(GroupSettings? settings = null, GroupStart? start = null, CancellationToken cancellation = default)
     {
-        var request = new CreateGroupRequest { Group = Name, Settings = settings?.Clone() ?? new(), Start = start?.Clone() };
+        var request = new CreateGroupRequest { Group = Name, Settings = settings?.Clone() ?? new(), Start = start?.Clone(), ChangeId = NewChangeId() };
         var creation = ChangeAsync("creation of", (groups, options) => groups.CreateAsync(request, options), cancellation);
         return (await creation.ConfigureAwait(false)).Created;
     }
@@ -49,7 +50,7 @@ public sealed class GroupHandle
     public Task SeekAsync(GroupStart to, CancellationToken cancellation = default)
     {
         ArgumentNullException.ThrowIfNull(to);
-        var request = new SeekGroupRequest { Group = Name, To = to.Clone() };
+        var request = new SeekGroupRequest { Group = Name, To = to.Clone(), ChangeId = NewChangeId() };
         return ChangeAsync("seek of", (groups, options) => groups.SeekAsync(request, options), cancellation);
     }
 
@@ -79,7 +80,7 @@ public sealed class GroupHandle
     /// </summary>
     public Task RedeliverAsync(string persistenceId, long from, CancellationToken cancellation = default)
     {
-        var request = new RedeliverRequest { Group = Name, PersistenceId = Checked(persistenceId), From = from };
+        var request = new RedeliverRequest { Group = Name, PersistenceId = Checked(persistenceId), From = from, ChangeId = NewChangeId() };
         return ChangeAsync("redelivery in", (groups, options) => groups.RedeliverAsync(request, options), cancellation);
     }
 
@@ -95,16 +96,19 @@ public sealed class GroupHandle
     /// <summary>Deletes the group with its progress. Its members fail with <see cref="Reason.NotFound"/>. No event is deleted.</summary>
     public async Task DeleteAsync(CancellationToken cancellation = default)
     {
+        var request = new DeleteGroupRequest { Group = Name, ChangeId = NewChangeId() };
         try
         {
-            await ChangeAsync("deletion of", (groups, options) => groups.DeleteAsync(new() { Group = Name }, options), cancellation)
-                .ConfigureAwait(false);
+            await ChangeAsync("deletion of", (groups, options) => groups.DeleteAsync(request, options), cancellation).ConfigureAwait(false);
         }
         catch (UnknownOutcomeException error) when (error.Failure.Reason == Reason.NotFound)
         {
             // The group is gone, presumably by the attempt whose response was lost.
         }
     }
+
+    /// <summary>Lets the group ignore an attempt that arrives after its retry.</summary>
+    private static ulong NewChangeId() => BitConverter.ToUInt64(RandomNumberGenerator.GetBytes(sizeof(ulong)));
 
     private static string Checked(string persistenceId)
     {
@@ -121,8 +125,11 @@ public sealed class GroupHandle
         return (int)(await retry.ConfigureAwait(false)).Released;
     }
 
-    private Task<GroupChanged> SetPausedAsync(string action, bool paused, CancellationToken cancellation) =>
-        ChangeAsync(action, (groups, options) => groups.SetPausedAsync(new() { Group = Name, Paused = paused }, options), cancellation);
+    private Task<GroupChanged> SetPausedAsync(string action, bool paused, CancellationToken cancellation)
+    {
+        var request = new SetPausedRequest { Group = Name, Paused = paused, ChangeId = NewChangeId() };
+        return ChangeAsync(action, (groups, options) => groups.SetPausedAsync(request, options), cancellation);
+    }
 
     private Task<T> ChangeAsync<T>(
         string action, Func<Consumers.ConsumersClient, CallOptions, AsyncUnaryCall<T>> send, CancellationToken cancellation)

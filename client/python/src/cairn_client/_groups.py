@@ -1,6 +1,7 @@
 """Creates, inspects and changes consumer groups."""
 
 import math
+import secrets
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Literal
@@ -84,7 +85,7 @@ class AsyncGroups:
             attempts_max=attempts_max,
             parked_max=parked_max,
         )
-        request = api.CreateGroupRequest(group=group, settings=settings, start=_encode_start(start))
+        request = api.CreateGroupRequest(group=group, change_id=_change_id(), settings=settings, start=_encode_start(start))
         return (await self._change("creation of", group).unary("Consumers/Create", request, api.CreateGroupResponse)).created
 
     async def get(self, group: str) -> Group:
@@ -105,7 +106,7 @@ class AsyncGroups:
 
     async def seek(self, group: str, to: Start) -> None:
         """Moves a group forward or back, and releases its parked ids. Its members join again by themselves."""
-        request = api.SeekGroupRequest(group=group, to=_encode_start(to))
+        request = api.SeekGroupRequest(group=group, change_id=_change_id(), to=_encode_start(to))
         await self._change("seek of", group).unary("Consumers/Seek", request, api.GroupChanged)
 
     async def retry(self, group: str, persistence_id: str | None = None) -> int:
@@ -122,24 +123,24 @@ class AsyncGroups:
     async def redeliver(self, group: str, persistence_id: str, start: int) -> None:
         """Delivers one id's events again, from the atomic write that has the event `start`. Members join again by themselves."""
         # `from` is a keyword.
-        request = api.RedeliverRequest(group=group, persistence_id=persistence_id, **{"from": start})
+        request = api.RedeliverRequest(group=group, change_id=_change_id(), persistence_id=persistence_id, **{"from": start})
         await self._change("redelivery in", group).unary("Consumers/Redeliver", request, api.GroupChanged)
 
     async def pause(self, group: str) -> None:
         """Stops the delivery of further batches. The members stay connected, and can answer those that they have."""
-        request = api.SetPausedRequest(group=group, paused=True)
+        request = api.SetPausedRequest(group=group, change_id=_change_id(), paused=True)
         await self._change("pause of", group).unary("Consumers/SetPaused", request, api.GroupChanged)
 
     async def resume(self, group: str) -> None:
         """Ends a pause, whether an operator or a restore began it."""
-        request = api.SetPausedRequest(group=group, paused=False)
+        request = api.SetPausedRequest(group=group, change_id=_change_id(), paused=False)
         await self._change("resumption of", group).unary("Consumers/SetPaused", request, api.GroupChanged)
 
     async def delete(self, group: str) -> None:
         """Deletes a group with its progress. Its members fail with NOT_FOUND. No event is deleted."""
         try:
             await self._change("deletion of", group).unary(
-                "Consumers/Delete", api.DeleteGroupRequest(group=group), api.GroupChanged
+                "Consumers/Delete", api.DeleteGroupRequest(group=group, change_id=_change_id()), api.GroupChanged
             )
         except UnknownOutcomeError as error:
             # The group is gone, presumably by the attempt whose response was lost.
@@ -189,3 +190,8 @@ def _decode_group(group: api.ConsumerGroup) -> Group:
         failing=[BlockedJournal(it.persistence_id, it.sequence_number, it.error) for it in group.failing],
         last_error=group.last_error,
     )
+
+
+def _change_id() -> int:
+    """Lets a group ignore an attempt that arrives after its retry."""
+    return secrets.randbits(64)

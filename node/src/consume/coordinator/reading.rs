@@ -32,6 +32,9 @@ const BUSY_PAGE_EVENTS: usize = 128;
 /// The lag is partial if no read that started within this time has reached a growing shard's end.
 const POLL_OVERDUE: Duration = Duration::from_millis(200);
 
+/// The smallest page may exceed a small share, but not this.
+const OVERSIZED_BYTES: usize = 64 * 1024;
+
 enum Found {
     Page(usize, Page),
     CaughtUp(PersistenceId, Vec<Event>, Option<SequenceNumber>),
@@ -50,7 +53,7 @@ struct ShardReads {
     next_at: Instant,
     /// The start of the latest read that reached the shard's end.
     at_end: Option<Instant>,
-    /// The time of the event after the cursor, if a group that was not delivering has stopped there.
+    /// The time of the event after the cursor, if a read has stopped there to keep it out of the buffer.
     next_time: Option<Timestamp>,
     /// Without a filter, positions count the events, unless some are deleted. Up to here, some may be.
     doubtful_to: Position,
@@ -64,6 +67,8 @@ pub(super) struct Reading<'a> {
     turn: usize,
     running: Option<MaybeDone<Read<'a>>>,
     count_at: Instant,
+    /// Whether it has dropped a read that exceeded its share, and waits for the node's budget.
+    awaits_memory: bool,
     recheck: Recheck,
     pub deleted: u64,
 }
@@ -86,6 +91,7 @@ impl<'a> Reading<'a> {
             turn: 0,
             running: None,
             count_at: now,
+            awaits_memory: false,
             recheck: Recheck::new(now),
             deleted: group.deleted_events,
         }
@@ -145,6 +151,7 @@ impl<'a> Reading<'a> {
         let (found, started) = outcome?;
         match found {
             Found::Page(shard, page) => self.add_page(dispatcher, shard, page, started),
+            Found::CaughtUp(_, events, _) if self.must_await_memory(&events) => {}
             Found::CaughtUp(id, mut events, next) => {
                 events.iter_mut().for_each(|event| event.timestamp = self.known_or_now(event.timestamp));
                 self.deleted += dispatcher.add_caught_up(id, events, next, started);
@@ -185,6 +192,13 @@ impl<'a> Reading<'a> {
         }
     }
 
+    /// Whether events must be dropped and read again later, because neither the group's share nor the node has room for them.
+    fn must_await_memory<'e>(&mut self, events: impl IntoIterator<Item = &'e Event>) -> bool {
+        self.awaits_memory = self.reader.core.limits.group_memory.is_exhausted()
+            && events.into_iter().map(Event::bytes).sum::<usize>() > self.share.limit().max(OVERSIZED_BYTES);
+        self.awaits_memory
+    }
+
     /// An event whose time is unknown lags from now on.
     fn known_or_now(&self, time: Timestamp) -> Timestamp {
         if time.is_known() { time } else { self.reader.core.clock.now() }
@@ -209,7 +223,8 @@ impl<'a> Reading<'a> {
         }
         let (reader, shards, buffer) = (self.reader, &self.reader.core.shards, &dispatcher.buffer);
         let is_delivering = dispatcher.is_delivering();
-        let room = self.share.limit().saturating_sub(buffer.size().bytes);
+        self.awaits_memory &= reader.core.limits.group_memory.is_exhausted();
+        let room = if self.awaits_memory { 0 } else { self.share.limit().saturating_sub(buffer.size().bytes) };
         // An event takes more memory than its encoding.
         let size = Size { events: (room / 1_024).clamp(16, PAGE.events), bytes: (room / 2).clamp(4_096, PAGE.bytes) };
         if let Some((id, hold)) = buffer.next_to_catch_up().filter(|_| is_delivering && room > 0) {
@@ -252,9 +267,10 @@ impl<'a> Reading<'a> {
 
     fn add_page(&mut self, dispatcher: &mut Dispatcher, shard: usize, mut page: Page, started: Instant) {
         page.events.iter_mut().for_each(|(_, event)| event.timestamp = self.known_or_now(event.timestamp));
+        let keeps_events = dispatcher.is_delivering() && !self.must_await_memory(page.events.iter().map(|(_, event)| event));
         let (known_to, reads) = (self.known_to(&dispatcher.buffer, shard), &mut self.shards[shard]);
         let is_kept = |(id, event): &(PersistenceId, Event)| dispatcher.buffer.takes(id, event.position);
-        let cut = (!dispatcher.is_delivering()).then(|| page.events.iter().position(is_kept)).flatten();
+        let cut = (!keeps_events).then(|| page.events.iter().position(is_kept)).flatten();
         reads.next_time = cut.map(|cut| page.events[cut].1.timestamp);
         if let Some(cut) = cut {
             (page.reached, page.is_at_end) = (Position(page.events[cut].1.position.0 - 1), false);

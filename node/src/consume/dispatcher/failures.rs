@@ -62,6 +62,11 @@ impl Failures {
         self.failing.contains_key(id)
     }
 
+    /// False for an id that an operator has released, until it fails again.
+    pub(super) fn has_failed_alone(&self, id: &PersistenceId) -> bool {
+        self.failing.get(id).is_some_and(|write| write.failures > 0)
+    }
+
     pub(super) fn failed_after(&self, id: &PersistenceId) -> BatchId {
         self.failing[id].failed_after
     }
@@ -218,7 +223,7 @@ impl Dispatcher {
 
     /// Drops the event at which an id is parked or failing.
     pub(in crate::consume) fn skip(&mut self, id: &PersistenceId, number: SequenceNumber) -> Result<(), Failure> {
-        let is_failing = self.failures.failing.get(id).is_some_and(|write| write.failures > 0);
+        let is_failing = self.failures.has_failed_alone(id);
         let hold = self.buffer.holds().get(id).filter(|hold| hold.number == number && (is_failing || hold.error().is_some()));
         if hold.is_none() {
             let message =

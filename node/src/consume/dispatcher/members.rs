@@ -33,7 +33,7 @@ pub(super) struct Record {
     /// The size of its batches, which is below `batch_events_max` if a larger one has timed out.
     batch_events: usize,
     batch_events_max: usize,
-    newest_success: BatchId,
+    newest_success: Option<BatchId>,
     /// The failures that count against it since its last success.
     failures: u32,
     /// The first of those, and the end of the pause after the last. A pause is as long as the failures have lasted.
@@ -45,12 +45,12 @@ pub(super) struct Record {
 impl Record {
     /// Whether it has succeeded, and no failure counts against it since.
     pub(super) fn is_working(&self) -> bool {
-        self.failures == 0 && self.newest_success > 0
+        self.failures == 0 && self.newest_success.is_some()
     }
 
     /// Whether it is working, and has succeeded with a later batch than this.
     pub(super) fn has_worked_after(&self, batch: BatchId) -> bool {
-        self.failures == 0 && self.newest_success > batch
+        self.failures == 0 && self.newest_success > Some(batch)
     }
 
     pub(super) fn is_suspect(&self) -> bool {
@@ -62,8 +62,11 @@ impl Record {
         if self.failures >= PROBED_AFTER { 0 } else { self.batch_events }
     }
 
-    pub(super) fn succeeded(&mut self, batch: BatchId, events: usize, was_quick: bool) {
-        (self.newest_success, self.failures, self.pause) = (self.newest_success.max(batch), 0, None);
+    /// `batch` is `None` for a write that had failed alone. That shows a destination that comes and goes, so it is no evidence
+    /// against other writes, and neither is any earlier success.
+    pub(super) fn succeeded(&mut self, batch: Option<BatchId>, events: usize, was_quick: bool) {
+        self.newest_success = Some(batch.map_or(0, |batch| self.newest_success.unwrap_or(0).max(batch)));
+        (self.failures, self.pause) = (0, None);
         self.acknowledged_events += events as u64;
         if was_quick {
             self.batch_events = self.batch_events.max(2 * events).min(self.batch_events_max);
@@ -122,7 +125,7 @@ impl Dispatcher {
                 name,
                 batch_events: batch_events_max,
                 batch_events_max,
-                newest_success: 0,
+                newest_success: None,
                 failures: 0,
                 pause: None,
                 acknowledged_events: 0,

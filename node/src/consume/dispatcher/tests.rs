@@ -297,6 +297,31 @@ fn outage_that_begins_during_a_search_parks_nothing() {
 }
 
 #[test]
+fn destination_that_accepts_one_retry_during_an_outage_parks_nothing() {
+    let (mut world, is_up) = (World::with_named(&["one"], 60), std::cell::Cell::new(true));
+    world.run(10, |_| false);
+    world.run(60, |_| is_up.replace(false));
+    assert_eq!((world.parked(), world.unfinished().len(), world.dispatcher.state()), (vec![], 59, GroupState::BackingOff));
+    world.run(15, |_| true);
+    assert!(world.unfinished().is_empty());
+}
+
+#[test]
+fn run_of_more_bad_events_than_can_be_parked_stops_the_group_instead_of_passing_for_an_outage() {
+    let mut world = World::with_named(&["one"], 500);
+    let shard = Vec::from_iter(world.logs.iter().flatten().map(|(name, _)| name.clone()));
+    let bad = BTreeSet::from_iter(&shard[..200]);
+    for second in 0..40 {
+        if second >= 10 {
+            world.write(&id(format!("good{second}")), 1);
+        }
+        world.run_slowly(1, |_, batch| (Duration::ZERO, batch.journals.iter().all(|journal| !bad.contains(&journal.id))));
+        assert!(second != 9 || !world.finished.is_empty(), "a probe has found the good events");
+    }
+    assert_eq!((world.parked().len(), world.dispatcher.state()), (100, GroupState::Stopped));
+}
+
+#[test]
 fn good_events_flow_wherever_the_failing_ones_are() {
     let places: [fn(u64) -> bool; 4] = [|at| at % 100 == 37, |at| at < 100, |at| at >= 2_900, |at| at < 200 && at % 2 == 0];
     for (is_bad, names) in places.into_iter().flat_map(|is_bad| [(is_bad, &["one"][..]), (is_bad, &["one", "two", "three"])]) {
@@ -308,7 +333,7 @@ fn good_events_flow_wherever_the_failing_ones_are() {
         assert_eq!(world.unfinished(), bad.iter().map(String::as_str).collect(), "{} members", names.len());
         for number in 3_000..3_020 {
             world.write(&id(format!("good{number}")), 1);
-            world.run(1, |batch| batch.journals[0].id.as_str().starts_with("good"));
+            world.run_slowly(1, |_, batch| (Duration::ZERO, batch.journals[0].id.as_str().starts_with("good")));
         }
         assert_eq!(BTreeSet::from_iter(world.parked().into_iter().map(|(name, _)| name)), bad, "{} members", names.len());
     }

@@ -24,7 +24,7 @@ async fn group_is_consumed_and_shown_only_within_the_grants() {
     let secured = Secured::start(1, 1, &policy(PRINCIPALS)).await;
     secured.seed("order|secret", 1).await;
     let settings = Some(v1::GroupSettings { persistence_id_prefix: "order|".into(), ..Default::default() });
-    let create = v1::CreateGroupRequest { group: "billing".into(), settings, start: None };
+    let create = v1::CreateGroupRequest { group: "billing".into(), settings, start: None, change_id: 0 };
     secured.unary::<v1::CreateGroupResponse>(ROOT, "Consumers/Create", &create).await.unwrap();
     let join = request(Kind::Join(Join { group: "billing".into(), ..Join::default() }));
     for token in ["only_name", "only_events"] {

@@ -238,7 +238,7 @@ async fn every_method_and_pipelined_request_is_authorized_for_every_role_direct_
         eventually("all members have reported their version", import).await;
     }
     let settings = Some(v1::GroupSettings { persistence_id_prefix: "app|".into(), ..Default::default() });
-    let group = v1::CreateGroupRequest { group: GROUP.into(), settings, start: None };
+    let group = v1::CreateGroupRequest { group: GROUP.into(), settings, start: None, change_id: 0 };
     secured.unary::<()>(ROOT, "Consumers/Create", &group).await.unwrap();
     for token in PRINCIPALS.iter().map(|(name, _)| Some(*name)).chain([None, Some("forged")]) {
         for node in [leader, follower] {

@@ -206,7 +206,9 @@ pub async fn run(command: &ConsumerCommand, options: &GlobalOptions) -> anyhow::
         }
         ConsumerCommand::Redeliver { name, persistence_id, from } => {
             group(name).await?.redeliver(persistence_id, SequenceNumber(*from)).await?;
-            let line = format!("Group {name} gets the events of {persistence_id} from {from} on again.");
+            let line = format!(
+                "Group {name} gets the events of {persistence_id} from {from} on again, if they match it and are not deleted."
+            );
             options.output.record_or_lines(&json!({"name": name, "persistence_id": persistence_id, "from": from}), &[line])
         }
         ConsumerCommand::Pause { name } => {
@@ -275,13 +277,19 @@ async fn skip(
 ) -> anyhow::Result<()> {
     let number = match number {
         Some(number) => number,
-        None => GroupView::of(group.describe().await?).waits_at(persistence_id).ok_or_else(|| {
-            let show = options.suggest("consumer show", &[name]);
-            ExitError::new(
-                Exit::NotFound,
-                format!("{persistence_id:?} is not parked or failing; `{show}` lists the ids that are"),
-            )
-        })?,
+        None => {
+            let view = GroupView::of(group.describe().await?);
+            view.waits_at(persistence_id).ok_or_else(|| {
+                let show = options.suggest("consumer show", &[name]);
+                let message = match view.waits_at(cairn_api::group::HIDDEN_ID) {
+                    Some(_) => {
+                        format!("{persistence_id:?} is not among the waiting ids that you may read; pass --number from `{show}`")
+                    }
+                    None => format!("{persistence_id:?} is not parked or failing; `{show}` lists the ids that are"),
+                };
+                ExitError::new(Exit::NotFound, message)
+            })?
+        }
     };
     group.skip(persistence_id, SequenceNumber(number)).await.with_context(|| format!("skip with --number {number}"))?;
     let skipped = json!({"name": name, "persistence_id": persistence_id, "sequence_number": number});

@@ -159,7 +159,8 @@ fn poison_event_is_parked_with_its_error_and_then_retried_or_skipped() {
     assert_fails(setup.drain(&[], picky), 0, "1 parked id(s)");
 
     assert_eq!(setup.consumer(&["retry", "g", "bad|1", "-o", "json"]).json()["released"], 1);
-    assert_fails(setup.drain(&[], picky), 0, "event 1 of bad|1 failed: exit code 3");
+    // A member that has handled nothing else parks nothing, so the id stays failing.
+    assert_fails(setup.drain(&["--deadline", "2s"], picky), 1, "event 1 of bad|1 failed: exit code 3");
     assert_fails(setup.consumer(&["skip", "g", "bad|1", "--number", "2"]), 7, "not parked or failing at event 2");
     assert_eq!(setup.consumer(&["skip", "g", "bad|1", "-o", "json"]).json()["sequence_number"], 1);
     assert_eq!(payloads(&setup.drain(&[], "cat").ok()), ["bad|1:later"]);

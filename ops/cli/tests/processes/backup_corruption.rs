@@ -4,10 +4,10 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::ClusterDir;
 use crate::backup::{Archive, refused, text};
 use crate::one_address::texts;
 use crate::support::{Cluster, run};
-use crate::ClusterDir;
 
 fn fixture() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../backup/testdata/archive-v1")

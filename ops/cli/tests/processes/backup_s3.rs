@@ -3,9 +3,9 @@
 use std::io::{BufRead, BufReader, ErrorKind};
 use std::net::TcpListener;
 
+use crate::ClusterDir;
 use crate::backup::{Archive, refused, round_trip, single_node, text};
 use crate::support::{Process, closed_address, wait_for};
-use crate::ClusterDir;
 
 fn at(endpoint: String, url: &str) -> Archive {
     let keys = [("AWS_ACCESS_KEY_ID", "test".to_owned()), ("AWS_SECRET_ACCESS_KEY", "test".to_owned())];

@@ -17,8 +17,8 @@ use cairn_storage::store::{PositionsPage, PositionsRead};
 use cairn_storage::{Engine, EntryId, FjallEngine, FjallSettings, MemoryDisk, MemoryEngine, ShardStore, StoreSettings};
 use rustix::process::Signal;
 
-use crate::support::traces_or_skips;
 use crate::one_thread;
+use crate::support::traces_or_skips;
 
 /// Environment variable that gives the child process its directory.
 const FLUSH_IN: &str = "FLUSH_OF_THE_TEST_IN";

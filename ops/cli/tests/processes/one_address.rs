@@ -7,8 +7,8 @@ use std::process::Stdio;
 use serde_json::Value;
 use tokio::net::TcpSocket;
 
-use crate::support::{Cluster, Process, read_to_end, wait_for};
 use crate::ClusterDir;
+use crate::support::{Cluster, Process, read_to_end, wait_for};
 
 /// The addresses that one node listens on.
 pub struct Listening {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use cairn_bench::KeptPorts;
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, Process, cairn, pause, wait_for};
 use crate::ClusterDir;
+use crate::support::{Cluster, Process, cairn, pause, wait_for};
 
 /// Machines 1 to 3 on one loopback address, which become nodes 1 to 3.
 pub struct Machines {

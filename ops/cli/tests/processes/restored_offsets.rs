@@ -82,26 +82,20 @@ fn consumer_group_is_restored_with_its_progress_and_skips_no_new_event() {
     let mut cluster = single_node(&root.cluster());
     let archive = Archive::in_directory(&cluster.dir.join("archive"));
     let consume = |cluster: &Cluster| texts(&cluster.run(&["consumer", "run", "g", "--exit-when-idle", "--", "cat"]).ok());
-    // A change of the limits replaces the coordinator, so the lag after it is that of the stored progress.
-    let store_progress = |cluster: &Cluster, attempts: &mut std::ops::RangeFrom<u32>| {
-        wait_for("the progress is stored", || {
-            one_thread().block_on(async { tokio::time::sleep(std::time::Duration::from_millis(1_500)).await });
-            cluster.run(&["consumer", "set", "g", "--attempts", &attempts.next()?.to_string()]).ok();
-            consume(cluster).is_empty().then_some(())
-        });
-    };
-    let mut attempts = 6..;
+    // A retry is answered once the progress is stored.
+    let store_progress = |cluster: &Cluster| cluster.run(&["consumer", "retry", "g"]).ok();
     cluster.run(&["consumer", "create", "g"]).ok();
     cluster.run(&["journal", "append", "account", "a"]).ok();
     assert_eq!(consume(&cluster), ["a"]);
-    store_progress(&cluster, &mut attempts);
+    store_progress(&cluster);
     archive.create(&cluster).ok();
     cluster.run(&["journal", "append", "account", "lost", "lost", "lost"]).ok();
     assert_eq!(consume(&cluster), ["lost"; 3]);
-    store_progress(&cluster, &mut attempts);
+    store_progress(&cluster);
     cluster.kill_all();
 
     let _restored = archive.restore(&cluster, "restored", &[]);
     cluster.run(&["journal", "append", "account", "b", "c"]).ok();
+    cluster.run(&["consumer", "resume", "g"]).ok();
     assert_eq!(consume(&cluster), ["b", "c"]);
 }

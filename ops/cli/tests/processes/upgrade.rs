@@ -433,8 +433,8 @@ fn members_need_the_grant_consume_once_the_upgrade_is_finished() {
     let mut cluster = released_cluster_with(&dir.cluster(), &settings);
     let endpoints = cluster.endpoints.clone();
     let consume = |build: Build, name: &str| {
-        build
-            .run(&endpoints, &["consumer", "run", "billing", "--token-file", text(&token(name)), "--exit-when-idle", "--", "cat"])
+        let (token, member) = (token(name), ["consumer", "run", "billing", "--exit-when-idle", "--allow-plaintext-token"]);
+        build.run(&endpoints, &[&member[..], &["--token-file", text(&token), "--", "cat"]].concat())
     };
     let assert_service_gets = |payload: &str| {
         Build::Released.run(&endpoints, &["journal", "append", "order|1", payload]).ok();

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::program::{Program, is_output_closed};
-use crate::client::cluster::connect;
+use crate::client::cluster::connect_with_log_filter;
 use crate::commands::journal::view::EventView;
 use crate::exit::{Exit, ExitError};
 use crate::global_options::GlobalOptions;
@@ -73,7 +73,8 @@ async fn join_and_consume(
     options: &GlobalOptions,
 ) -> anyhow::Result<()> {
     let joining = async {
-        let cairn = connect(options).await?;
+        // A pause is announced here, in the words of a command line.
+        let cairn = connect_with_log_filter("cairn_client::consume=error", options).await?;
         let group = cairn.group(arguments.name.as_str());
         // A caller without a grant learns that from the join. To it, the description says that there is no such group.
         let consumer = join(&cairn, arguments).await?;

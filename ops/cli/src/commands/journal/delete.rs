@@ -114,11 +114,18 @@ pub(super) async fn undelete(arguments: &UndeleteArguments, options: &GlobalOpti
         );
         lines.push("A subscriber that passed them meanwhile does not get them.".to_owned());
     }
-    for group in &groups {
-        lines
-            .push(format!("Consumer group {group} may have passed them. To deliver them, and the later events of the id again:"));
-        lines.push(format!("  {}", options.suggest(&format!("consumer redeliver --from {from}"), &[group, persistence_id])));
-    }
+    lines.extend(redelivery(&groups, persistence_id, from, options));
     let (from, to) = (changed.then_some(from), changed.then_some(to));
     options.output.record_or_lines(&UndeletedView { persistence_id, changed, from, to, removed_to, groups, dry_run }, &lines)
+}
+
+/// How each group that may have passed the events from `from` on gets them.
+pub(super) fn redelivery(groups: &[String], id: &str, from: impl std::fmt::Display, options: &GlobalOptions) -> Vec<String> {
+    let lines = |group: &String| {
+        [
+            format!("Consumer group {group} may have passed what is back. To deliver it, and the id's later events again:"),
+            format!("  {}", options.suggest(&format!("consumer redeliver --from {from}"), &[group, id])),
+        ]
+    };
+    groups.iter().flat_map(lines).collect()
 }

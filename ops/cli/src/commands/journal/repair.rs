@@ -143,6 +143,8 @@ struct RepairedView<'a> {
     deleted: bool,
     snapshots: Vec<i64>,
     recovers_without_snapshots: bool,
+    /// After `skip --undo`, the consumer groups that may have passed the event.
+    groups: Vec<String>,
     dry_run: bool,
 }
 
@@ -258,6 +260,7 @@ async fn repair<'a>(
         deleted,
         snapshots,
         recovers_without_snapshots,
+        groups,
         ..
     } = maintenance.repair(request).await?;
     Ok(RepairedView {
@@ -270,6 +273,7 @@ async fn repair<'a>(
         deleted,
         snapshots,
         recovers_without_snapshots,
+        groups,
         dry_run,
     })
 }
@@ -304,6 +308,7 @@ impl RepairedView<'_> {
             "A running actor must restart to see the change. Subscribers that have passed the event do not get it again."
                 .to_owned(),
         );
+        lines.extend(super::delete::redelivery(&self.groups, id, number, options));
         lines
     }
 }

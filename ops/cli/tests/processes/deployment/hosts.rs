@@ -4,8 +4,8 @@ use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
 
-use crate::support::{Cluster, Process, RunResult, cairn, skip, wait_for, without_settings};
 use crate::ClusterDir;
+use crate::support::{Cluster, Process, RunResult, cairn, skip, wait_for, without_settings};
 
 #[test]
 fn systemd_restarts_a_node_after_an_error_that_can_pass() {

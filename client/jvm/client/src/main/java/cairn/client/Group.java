@@ -19,6 +19,7 @@ import cairn.api.v1.UpdateGroupRequest;
 import cairn.shaded.io.grpc.MethodDescriptor;
 import java.time.Duration;
 import java.util.List;
+import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
 import java.util.concurrent.TimeUnit;
@@ -55,6 +56,7 @@ public final class Group {
         "creation of",
         ConsumersGrpc.getCreateMethod(),
         CreateGroupRequest.newBuilder()
+            .setChangeId(newChangeId())
             .setGroup(name)
             .setSettings(settings)
             .setStart(start)
@@ -84,6 +86,7 @@ public final class Group {
         "update of",
         ConsumersGrpc.getUpdateMethod(),
         UpdateGroupRequest.newBuilder()
+            .setChangeId(newChangeId())
             .setGroup(name)
             .setAckTimeoutMillis(millis)
             .setAttemptsMax(attemptsMax)
@@ -99,7 +102,7 @@ public final class Group {
     return change(
         "seek of",
         ConsumersGrpc.getSeekMethod(),
-        SeekGroupRequest.newBuilder().setGroup(name).setTo(to).build());
+        SeekGroupRequest.newBuilder().setChangeId(newChangeId()).setGroup(name).setTo(to).build());
   }
 
   /**
@@ -156,6 +159,7 @@ public final class Group {
                 "redelivery in",
                 ConsumersGrpc.getRedeliverMethod(),
                 RedeliverRequest.newBuilder()
+                    .setChangeId(newChangeId())
                     .setGroup(name)
                     .setPersistenceId(persistenceId)
                     .setFrom(from)
@@ -179,7 +183,11 @@ public final class Group {
     return change(
         action,
         ConsumersGrpc.getSetPausedMethod(),
-        SetPausedRequest.newBuilder().setGroup(name).setPaused(paused).build());
+        SetPausedRequest.newBuilder()
+            .setChangeId(newChangeId())
+            .setGroup(name)
+            .setPaused(paused)
+            .build());
   }
 
   /** Deletes the group with its progress. Its members fail with NOT_FOUND. No event is deleted. */
@@ -187,7 +195,7 @@ public final class Group {
     return change(
             "deletion of",
             ConsumersGrpc.getDeleteMethod(),
-            DeleteGroupRequest.newBuilder().setGroup(name).build())
+            DeleteGroupRequest.newBuilder().setChangeId(newChangeId()).setGroup(name).build())
         .exceptionallyCompose(error ->
             // The group is gone, whether or not the lost attempt has deleted it.
             error instanceof UnknownOutcomeException unknown
@@ -230,6 +238,11 @@ public final class Group {
       String action, MethodDescriptor<Q, R> method, Q request, Function<R, T> result) {
     return scheduler.run(
         description(action), attempt -> new UnaryCommand<>(attempt, method, request, result));
+  }
+
+  /** Lets the group ignore an attempt that arrives after its retry. */
+  private static long newChangeId() {
+    return UUID.randomUUID().getLeastSignificantBits();
   }
 
   private Supplier<String> description(String action) {
