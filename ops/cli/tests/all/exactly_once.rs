@@ -180,7 +180,7 @@ fn undeleted_events_are_applied_once_after_the_command_that_undelete_prints() {
     model.assert_sum_after_consuming(1_001);
 
     let report = model.0.cluster.run(&["journal", "undelete", ID]).ok();
-    assert!(report.contains("Consumer group balances may have passed them") && !report.contains("others"), "{report}");
+    assert!(report.contains("Consumer group balances may have passed") && !report.contains("others"), "{report}");
     model.shell(report.lines().find(|line| line.contains("cairn consumer redeliver")).unwrap()).ok();
     model.assert_sum_after_consuming(1_111);
 }

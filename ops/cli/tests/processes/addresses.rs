@@ -2,19 +2,24 @@
 
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cairn_client::Cairn;
 
 use crate::support::{Cluster, DEADLINE, RunResult, cairn, run, wait_for};
 use crate::{ClusterDir, one_thread};
 
+/// The highest number of a machine.
+const MACHINES: usize = 23;
 /// Enough journals to write to both shards.
 const JOURNALS: [&str; 4] = ["a", "b", "c", "d"];
 
-/// The IP address of a machine. It includes the process id, so that concurrent test runs do not collide.
+/// The IP address of a machine. It includes the process id, and each test has a range of its own, so that none collide.
 fn ip(host: usize) -> String {
+    static TESTS: AtomicUsize = AtomicUsize::new(0);
+    thread_local!(static FIRST: usize = TESTS.fetch_add(1, Ordering::Relaxed) * (MACHINES + 1));
     let [low, high, ..] = std::process::id().to_le_bytes();
-    format!("127.{}.{low}.{host}", high | 0x80)
+    format!("127.{}.{low}.{}", high | 0x80, FIRST.with(|first| first + host))
 }
 
 fn peer(host: usize) -> String {
@@ -62,7 +67,7 @@ impl Machines {
     fn new() -> Self {
         let root = ClusterDir::new();
         std::fs::create_dir(root.cluster()).expect("the directory is writable");
-        Self { cluster: Cluster::not_started(&root.cluster(), &client(1), 23), events: Vec::new(), _root: root }
+        Self { cluster: Cluster::not_started(&root.cluster(), &client(1), MACHINES), events: Vec::new(), _root: root }
     }
 
     /// Nodes 1, 2 and 3 on the machines with those numbers, with some events.
