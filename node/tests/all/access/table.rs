@@ -14,7 +14,7 @@ use super::{Call, ROOT, Secured, policy};
 const PRINCIPALS: &[(&str, &str)] = &[
     ("nothing", ""),
     ("reader", "read = ['app|']"),
-    ("member", "read = ['app|']\nconsume = ['app|group']"),
+    ("member", "read = ['app|']\nconsume = ['billing']"),
     ("writer", "write = ['app|']"),
     ("importer", "import = ['app|']"),
     ("deleter", "delete = ['app|']"),
@@ -28,7 +28,7 @@ const PRINCIPALS: &[(&str, &str)] = &[
 ];
 
 const PIPELINE: &str = "cairn.v1.Journal/Pipeline";
-const GROUP: &str = "app|group";
+const GROUP: &str = "billing";
 
 #[derive(Clone, Copy)]
 enum Allowed {
