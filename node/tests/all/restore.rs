@@ -8,7 +8,7 @@ use bytes::Bytes;
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_client::{Cairn, Error, SubscriptionOffset};
 use cairn_machine::{Batch, Claim, Command, PersistenceId, ShardId, Timestamp, WriterEpoch, WriterId};
-use cairn_node::internals::EntryId;
+use cairn_node::internals::{Clock, EntryId};
 use cairn_node::internals::{restore::Restore, restore::RestoreError, restore::Restored, restore::Salvage, restore::Source};
 use cairn_node::{Components, Node, Settings, StartError};
 use cairn_storage::blocking::InlineBlocking;
@@ -316,10 +316,22 @@ impl Backup {
     }
 }
 
-/// With a fixed seed, so that the cluster id of an interrupted restore is known.
+struct StoppedClock;
+
+impl Clock for StoppedClock {
+    fn now(&self) -> Timestamp {
+        Timestamp(1_800_000_000_000_000)
+    }
+}
+
+/// With a fixed seed and time, so that the cluster id of an interrupted restore is known.
 fn components(disk: &Disk) -> Components {
     let network = Arc::new(cairn_node::DuplexNetwork::new());
-    Components { seed: [7; 32], ..disk.components(network, 1, &Arc::new(AtomicU64::new(u64::MAX))) }
+    Components {
+        seed: [7; 32],
+        clock: Arc::new(StoppedClock),
+        ..disk.components(network, 1, &Arc::new(AtomicU64::new(u64::MAX)))
+    }
 }
 
 async fn begin(disk: &Disk) -> Result<Restore, RestoreError> {

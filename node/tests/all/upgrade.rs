@@ -97,7 +97,8 @@ async fn only_an_operator_ends_the_rollback_and_only_with_every_member_upgraded(
     assert_eq!(trail(&cairn).await, ["journal undelete a: events 1 to 1", "journal delete-to a: events 1 to 1"]);
     assert!(versions(&cluster, 1).await.iter().all(|version| *version <= 2));
 
-    assert_eq!(cairn.cluster().finish_upgrade(false).await.unwrap().len(), 2);
+    eventually("every node knows the new version", async || cairn.cluster().finish_upgrade(false).await.ok()).await;
+    eventually("both shards are finished", async || (versions(&cluster, 1).await == [3, 3]).then_some(())).await;
     assert_eq!(trail(&cairn).await[0], "cluster finish-upgrade : state machine version 3");
     // The version is in the log, so it outlasts a restart and needs no report from a member that is down.
     (1..=3).for_each(|node| cluster.kill(node));

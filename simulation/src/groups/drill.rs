@@ -30,6 +30,9 @@ use crate::rng::SimRng;
 use crate::{injected_bugs, network, workload};
 use target::{Consumers, Target};
 
+/// An event's generation and position.
+type Key = (i64, u64);
+
 /// The shard whose leader coordinates the group.
 pub(crate) const SHARD: ShardId = ShardId(0);
 const PREFIX: &str = "drill/";
@@ -81,8 +84,8 @@ pub(crate) struct Drill {
     events: RefCell<Events>,
     /// Each event starts with the next of these numbers, which a restore does not take back.
     serial: Cell<u64>,
-    /// The generation and position of each delivered event, by id and serial number.
-    keys: RefCell<BTreeMap<String, BTreeMap<u64, (i64, u64)>>>,
+    /// The key of each delivered event, by id and serial number.
+    keys: RefCell<BTreeMap<String, BTreeMap<u64, Key>>>,
     /// The highest epoch so far, and the highest before the last failover or restore.
     epochs: Cell<(u64, u64)>,
     /// The simulator clears it once it has killed the coordinator's node, and the cluster has recovered.
