@@ -72,6 +72,8 @@ large-group ids="1000000":
 # Run the checks that are too slow for `check`.
 slow: compat migrations jvm-versions large-group (fuzz "60")
     RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps
+    cargo build --locked
+    cargo test --locked --manifest-path ops/bench/peers/Cargo.toml
     cargo simulate run --seeds 200
     cargo simulate run --seeds 50 --backup
     cargo simulate run --seeds 100 --groups
