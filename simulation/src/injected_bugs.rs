@@ -253,7 +253,7 @@ bugs! {
     FailuresBackOff "failures-back-off" ["G6"]
         "Every failed batch holds up its member, as if the destination were down.",
     FirstFailureParks "first-failure-parks" ["G7"]
-        "A group's record parks every id that has failed alone, whoever is to blame.",
+        "A group's record parks every id that has failed alone, even if the member is at fault.",
     TakeoverForgetsDeleted "takeover-forgets-deleted" ["G8"]
         "A group's new coordinator counts the deleted events from 0.",
     GenerationsDropped "generations-dropped" ["G9"]

@@ -480,7 +480,7 @@ async fn pause_is_announced_and_survives_a_seek_and_a_restart() {
     set_paused(&cluster, true).await;
     write(&cluster, "a", [event(1, b"x")]).await;
     let notice =
-        eventually("it is told", async || Some(member.batches.message().await.ok()??.paused).filter(|text| !text.is_empty()));
+        eventually("a notice", async || Some(member.batches.message().await.ok()??.paused).filter(|text| !text.is_empty()));
     assert!(notice.await.contains("`cairn consumer resume billing`"));
     let to = Some(v1::GroupStart { kind: Some(group_start::Kind::Beginning(true)) });
     consumers(&cluster, 1).seek(v1::SeekGroupRequest { group: GROUP.to_owned(), to, change_id: 0 }).await.expect("moves");

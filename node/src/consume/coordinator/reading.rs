@@ -181,7 +181,7 @@ impl<'a> Reading<'a> {
         }
     }
 
-    /// Waits until the node's read budget allows another step. The present read goes on, because it may be the one that ends
+    /// Waits until the node's read budget allows another step. The current read continues, because it may be the one that ends
     /// the budget's pause.
     pub(super) async fn wait_for_budget(&mut self) {
         let mut allowed = std::pin::pin!(self.reader.core.limits.read_budgets.follows.wait());

@@ -179,8 +179,8 @@ impl World {
         }
     }
 
-    /// Runs for some seconds, with members that take the time that `work` returns for each batch, one batch after another. They
-    /// join again under the same name after a timeout.
+    /// Runs for some seconds, with members that handle batches sequentially. `work` returns each batch's duration. Members
+    /// rejoin under the same name after a timeout.
     fn run_slowly(&mut self, seconds: u64, work: impl Fn(&str, &Batch) -> (Duration, bool)) {
         let end = self.now + Duration::from_secs(seconds);
         while self.now < end {

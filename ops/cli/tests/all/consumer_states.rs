@@ -144,7 +144,7 @@ fn paused_group_delivers_nothing_and_says_so_everywhere() {
     assert!(console_page(&setup).contains(">Paused<"));
     assert_fails(setup.drain(&[], "cat >> out"), 1, NOTICE);
 
-    // The pause outlasts the coordinator, and a member that joins meanwhile is told.
+    // The pause outlasts the coordinator, and a member that joins meanwhile is notified.
     setup.consumer(&["set", "g", "--attempts", "2"]).ok();
     let late = setup.spawn_as("late", "late.log", &PICKY);
     setup.wait_for_text("late.log", NOTICE);

@@ -32,7 +32,7 @@ async fn fill(cairn: &Cairn, ids: usize) -> Result<(), Error> {
     stream::iter((0..ids).map(Ok)).try_for_each_concurrent(1_024, append).await
 }
 
-/// Consumes slowly until it is told to leave. Returns the ids that it has acknowledged.
+/// Consumes slowly until `leave` is canceled. Returns the ids that it has acknowledged.
 async fn member(cairn: Cairn, label: usize, leave: CancellationToken) -> Result<Vec<PersistenceId>, Error> {
     let mut consumer = cairn.consume("g").member(label.to_string()).batch_events_max(1).window(1).start().await?;
     let mut ids = Vec::new();
