@@ -272,7 +272,7 @@ impl Cluster {
                 retry_deadline = deadline.min(deadline_in(NO_PROGRESS_MAX.max(self.client.call_deadline())));
             }
             if (may_have_started && on_repeat == OnRepeat::Undoes) || !retry.wait(&failed, retry_deadline).await {
-                return Err(failed.deadline_error(may_have_started));
+                return Err(retry.deadline_error(&failed, may_have_started));
             }
         }
     }

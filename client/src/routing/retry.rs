@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
+use cairn_api::v1::Reason;
 use tokio::time::Instant;
 
+use crate::error::Error;
 use crate::limits::{
     HINTS_FOLLOWED_MAX, RETRIES_UNSENT_QUICK_MAX, RETRY_AFTER_FACTOR_MAX, RETRY_DELAY_MAX, RETRY_DELAY_MIN,
     RETRY_DELAY_UNSENT_MAX,
@@ -19,6 +21,8 @@ pub(crate) struct Retry {
     unsent_delays: ExponentialBackoff,
     unsent: u32,
     hints_followed: u32,
+    /// What a node responded to the previous attempt, unless that was a redirect.
+    response: Option<String>,
 }
 
 impl Retry {
@@ -30,7 +34,7 @@ impl Retry {
             .with_jitter()
             .with_jitter_seed(seed)
             .without_max_times();
-        Self { delays: delays.build(), unsent_delays: delays.build(), unsent: 0, hints_followed: 0 }
+        Self { delays: delays.build(), unsent_delays: delays.build(), unsent: 0, hints_followed: 0, response: None }
     }
 
     /// Returns the delay to apply after this failure.
@@ -57,8 +61,22 @@ impl Retry {
         if next_attempt >= deadline {
             return false;
         }
+        self.response = match failed {
+            Failed::Responded(failure) if failure.reason() != Reason::NotLeader => Some(failure.message.clone()),
+            _ => None,
+        };
         tokio::time::sleep_until(next_attempt).await;
         true
+    }
+
+    /// The error of a call that has run out of time. If the deadline has cut its last attempt short, the previous one names the cause.
+    pub(crate) fn deadline_error(&self, failed: &Failed, may_be_applied: bool) -> Error {
+        match (failed, &self.response) {
+            (Failed::Lost(last) | Failed::NotSent(last), Some(cause)) => {
+                Failed::Lost(format!("{cause}; the last attempt: {last}")).deadline_error(may_be_applied)
+            }
+            _ => failed.deadline_error(may_be_applied),
+        }
     }
 }
 
@@ -68,7 +86,7 @@ fn next(delays: &mut ExponentialBackoff) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use cairn_api::v1::{Failure, Reason};
+    use cairn_api::v1::Failure;
 
     use super::*;
 
@@ -80,6 +98,20 @@ mod tests {
         let refused = Failed::Responded(Box::new(Failure::new(Reason::NoLeader, "not yet")));
         let delays: Vec<_> = (0..10).map(|_| retry.delay(&refused)).collect();
         assert!(delays[0] <= 2 * RETRY_DELAY_MIN && delays[9] >= RETRY_DELAY_MAX, "{delays:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn deadline_during_an_attempt_keeps_the_cause_of_the_previous_one() {
+        let (mut retry, timed_out) = (Retry::new(1), Failed::Lost("timed out".to_owned()));
+        for (reason, expected) in
+            [(Reason::Unavailable, "the cause; the last attempt: timed out"), (Reason::NotLeader, "timed out")]
+        {
+            let deadline = Instant::now() + Duration::from_secs(60);
+            assert!(retry.wait(&Failure::new(reason, "the cause").into(), deadline).await);
+            assert!(!retry.wait(&timed_out, Instant::now()).await);
+            assert_eq!(retry.deadline_error(&timed_out, false), Error::Unavailable { message: expected.to_owned() });
+            assert_eq!(retry.deadline_error(&timed_out, true), Error::Unknown { message: expected.to_owned() });
+        }
     }
 
     #[test]

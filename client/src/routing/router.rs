@@ -256,7 +256,7 @@ impl Router {
             ServerActivity::note();
         }
         let retry = retry.get_or_insert_with(|| Retry::new(self.random_u64()));
-        if retry.wait(failed, deadline).await { Ok(()) } else { Err(failed.deadline_error(*may_be_applied)) }
+        if retry.wait(failed, deadline).await { Ok(()) } else { Err(retry.deadline_error(failed, *may_be_applied)) }
     }
 
     /// Keeps waiting for a [slow](leader_check_at) attempt on `node`.

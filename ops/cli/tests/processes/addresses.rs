@@ -260,7 +260,7 @@ fn live_copy_and_bad_input_are_refused() {
     machines.wait_for_log(14, "already belongs to cluster");
     assert_fails(&set_address(1, 3, 14), "it is empty");
     assert_fails(&set_address(1, 3, 2), "is node 2, not node 3");
-    let set = |address: &str| through(1, &["--deadline", "3s", "cluster", "set-address", "3", address]);
+    let set = |address: &str| through(1, &["--deadline", "10s", "cluster", "set-address", "3", address]);
     assert_fails(&set("nowhere"), "host:port");
     assert_fails(&set(&peer(15)), "does not respond");
     let checked = machines.node(3, 16).args(["--set", "addresses.overrides=3=nowhere"]).output().expect("the binary runs");
