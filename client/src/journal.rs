@@ -38,6 +38,8 @@ pub struct Journal {
     transfers: Option<watch::Sender<Transfer>>,
     /// See [`with_saves_read`](crate::snapshot::with_saves_read).
     pub(crate) saves_read: Option<cairn_machine::SaveNumber>,
+    /// See [`with_audited_saves`](crate::snapshot::with_audited_saves).
+    pub(crate) audits_saves: bool,
 }
 
 /// How [`Journal::delete_to`] deletes events.
@@ -71,6 +73,7 @@ impl Journal {
             epoch: None,
             transfers: None,
             saves_read: None,
+            audits_saves: false,
         }
     }
 

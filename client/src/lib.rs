@@ -92,7 +92,7 @@ pub use writer::{JournalWriter, Submitted};
 pub mod internals {
     pub use crate::backup::{Backup, Base};
     pub use crate::recover::load_small_snapshot;
-    pub use crate::snapshot::with_saves_read;
+    pub use crate::snapshot::{with_audited_saves, with_saves_read};
     pub use crate::stream::resumable::run_in_task;
     pub use crate::timer::deadline_in;
     pub use crate::timer::lazy::LazyTimer;

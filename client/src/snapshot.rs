@@ -68,6 +68,13 @@ pub fn with_saves_read(journal: &Journal, saves: SaveNumber) -> Journal {
     journal
 }
 
+/// Returns a handle whose saves the cluster records in its audit trail if they replace a snapshot.
+#[must_use]
+pub fn with_audited_saves(mut journal: Journal) -> Journal {
+    journal.audits_saves = true;
+    journal
+}
+
 impl Journal {
     /// Saves a snapshot atomically, replacing any snapshot at the same sequence number.
     ///
@@ -339,14 +346,19 @@ impl Journal {
         let bytes = request.encoded_len();
         let _permit =
             if has_permit { None } else { Some(self.client().small_save_permit(self.persistence_id(), bytes, deadline).await?) };
-        if bytes <= PIPELINED_SAVE_BYTES_MAX {
+        if bytes <= PIPELINED_SAVE_BYTES_MAX && !self.audits_saves {
             let request = self.command(RequestKind::Save, &request, deadline);
             return match request.call_as_part(self.client().router(), may_be_saved).await? {
                 response::Kind::Save(saved) => SaveReply::try_from(saved).map_err(Error::unreadable),
                 _ => Err(Error::unexpected_response()),
             };
         }
-        let attempt = rpc_attempt(request, |node, request| async move { node.snapshots().save(request).await });
+        let attempt = rpc_attempt(request, |node, mut request| async move {
+            if self.audits_saves {
+                request.metadata_mut().insert(cairn_api::AUDITED_METADATA, 1.into());
+            }
+            node.snapshots().save(request).await
+        });
         let saved = self.client().router().call_as_part(&self.target(), Effect::Command, may_be_saved, deadline, attempt).await?;
         SaveReply::try_from(saved).map_err(Error::unreadable)
     }

@@ -84,6 +84,9 @@ pub const OPEN_TIMEOUT_METADATA: &str = "cairn-open-timeout";
 /// The binary gRPC metadata key of the reason that the audit trail stores for a call.
 pub const REASON_METADATA: &str = "cairn-reason-bin";
 
+/// The gRPC metadata key with which `Snapshots.Save` adds an entry to the audit trail if it replaces a snapshot.
+pub const AUDITED_METADATA: &str = "cairn-audited";
+
 /// The maximum length of that reason, in UTF-8 bytes.
 pub const REASON_BYTES_MAX: usize = 1024;
 

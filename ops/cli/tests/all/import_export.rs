@@ -100,7 +100,7 @@ fn deletions_of_an_import_are_counted_audited_and_have_a_dry_run() {
 }
 
 #[test]
-fn dry_run_of_a_snapshot_import_counts_what_it_would_replace() {
+fn snapshot_import_counts_what_it_would_replace_and_audits_what_it_does() {
     let (_dir, cluster) = start();
     cluster.run_with_input(&["snapshot", "save", "a", "1", "-"], b"own").ok();
     let snapshot =
@@ -110,6 +110,12 @@ fn dry_run_of_a_snapshot_import_counts_what_it_would_replace() {
         cluster.run_with_input(&["-o", "json", "snapshot", "import", "-", "--replace", "--dry-run"], text.as_bytes()).json();
     assert_eq!([&summary["stored"], &summary["replaced"]], [2, 1]);
     assert_eq!((run(&cluster, "snapshot load a").ok(), records(&cluster, "journal ls").len()), ("own".to_owned(), 1));
+    for _ in 0..2 {
+        cluster.run_with_input(&["snapshot", "import", "-", "--replace"], text.as_bytes()).ok();
+    }
+    let trail = records(&cluster, "audit ls");
+    let [entry] = &trail[..] else { panic!("{trail:?}") };
+    assert_eq!([&entry["persistence_id"], &entry["detail"]], ["a", "replaced snapshot 1"]);
 }
 
 #[test]

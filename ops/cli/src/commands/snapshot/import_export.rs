@@ -11,7 +11,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use anyhow::Context;
-use cairn_client::internals::load_small_snapshot;
+use cairn_client::internals::{load_small_snapshot, with_audited_saves};
 use cairn_client::{Cairn, Error, Journal, Listing, NewSnapshot, Snapshot};
 use cairn_machine::limits::SNAPSHOT_BYTES_MAX;
 use cairn_machine::{Criteria, Event, PersistenceId, SequenceNumber, check_event, check_size};
@@ -271,7 +271,8 @@ async fn import(file: &mut InputFile, cairn: &Cairn, replaces: bool, is_dry_run:
         });
         let save = async |(line, id): (u64, PersistenceId), snapshot| {
             if !is_dry_run {
-                let saved = cairn.journal_of(id.clone()).save_snapshot(snapshot).await;
+                let journal = cairn.journal_of(id.clone());
+                let saved = if replaces { with_audited_saves(journal) } else { journal }.save_snapshot(snapshot).await;
                 saved.with_context(|| format!("store line {line}, of {id:?}"))?;
             }
             Ok(())
