@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_api::v1::{
-    BaseRequest, BaseResponse, EntriesRequest, EntriesResponse, LocationRequest, MarkRequest, MarkResponse, ShardPoint,
+    BaseRequest, BaseResponse, EntriesRequest, EntriesResponse, LocationRequest, LocationResponse, MarkRequest, MarkResponse,
+    ShardPoint,
 };
 use cairn_machine::ShardId;
 use tonic::Streaming;
@@ -106,11 +107,11 @@ impl Backup {
     /// # Errors
     ///
     /// [`Error::Invalid`] if the nodes are older than 0.4.0.
-    pub async fn location(&self, digest: u128, record: bool) -> Result<bool, Error> {
+    pub async fn location(&self, digest: u128, record: bool) -> Result<LocationResponse, Error> {
         let ask = |node: Arc<Node>| async move {
             let request = LocationRequest { digest: Bytes::copy_from_slice(&digest.to_be_bytes()), record };
             match node.backup().location(node.request(request)).await {
-                Ok(response) => Ok(response.into_inner().known),
+                Ok(response) => Ok(response.into_inner()),
                 Err(status) => Err(classify_new_call(&node, status, "record of backup locations").await),
             }
         };

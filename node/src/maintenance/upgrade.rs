@@ -10,6 +10,9 @@ use crate::core::{Core, Shard};
 use crate::network::proto::RecordResponse;
 use crate::write::forwarding::Routing;
 
+/// The action of its audit entry. Persisted.
+pub(crate) const UPGRADE_ACTION: &str = "cluster finish-upgrade";
+
 pub(crate) async fn finish(
     core: &Core,
     revokes_groups: bool,
@@ -38,7 +41,7 @@ pub(crate) async fn finish(
     if steps.is_empty() {
         steps.push("the upgrade is already finished".to_owned());
     } else {
-        author.record(core, "cluster finish-upgrade", "", &format!("state machine version {STATE_MACHINE_VERSION}")).await;
+        author.record(core, UPGRADE_ACTION, "", &format!("state machine version {STATE_MACHINE_VERSION}")).await;
     }
     Ok(v1::ChangeResponse { steps })
 }

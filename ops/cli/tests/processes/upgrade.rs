@@ -235,6 +235,9 @@ fn archive_of_the_released_agent_is_continued_and_restored() {
     Build::Released.run(&cluster.endpoints, &["journal", "append", "a", "before"]).ok();
     Build::Released.run(&cluster.endpoints, &["backup", "create", "--to", &archive]).ok();
     roll(&mut cluster, Build::Current, || {});
+    let unmounted = cluster.dir.join("unmounted");
+    refused(cluster.run(&["backup", "run", "--to", &unmounted.display().to_string()]), 4, "mount the archive's volume");
+    assert!(!unmounted.exists());
     cluster.run(&["journal", "append", "b", "after"]).ok();
     cluster.run(&["backup", "create", "--to", &archive]).ok();
     let report = cluster.run(&["-o", "json", "restore", "--from", &archive, "--data-dir", &restored]).json();

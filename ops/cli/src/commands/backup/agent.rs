@@ -73,8 +73,8 @@ struct Created {
 }
 
 pub(super) async fn create(arguments: &CreateArguments, options: &GlobalOptions) -> anyhow::Result<()> {
-    let (agent, _) =
-        location::open(&arguments.destination, arguments.new_archive, AgentSettings::default(), "warn", options).await?;
+    let begins = if arguments.new_archive { location::Begins::Anywhere } else { location::Begins::UnlessUsed };
+    let (agent, _) = location::open(&arguments.destination, begins, AgentSettings::default(), "warn", options).await?;
     let (spinner, mut status) = (progress::spinner("backup"), agent.status());
     let mut creating = std::pin::pin!(agent.create());
     let point = loop {
@@ -131,7 +131,8 @@ async fn start(arguments: &RunArguments, options: &GlobalOptions) -> anyhow::Res
     settings.interval = arguments.interval.unwrap_or(settings.interval);
     settings.base_interval = arguments.base_interval.unwrap_or(settings.base_interval);
     let listener = metrics::listen(arguments.listen_http.as_deref()).await?;
-    let (agent, location) = location::open(&arguments.destination, false, settings, "info", options).await?;
+    let (agent, location) =
+        location::open(&arguments.destination, location::Begins::IfCertainlyUnused, settings, "info", options).await?;
     Ok((agent, location, listener))
 }
 

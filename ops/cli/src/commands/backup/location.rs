@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
-use cairn_backup::{Agent, AgentSettings, Error};
+use cairn_api::v1::LocationResponse;
+use cairn_backup::{Agent, AgentSettings, Error, Target};
 use cairn_client::Cairn;
 use cairn_node::internals::{Clock, SystemClock};
 use uuid::Uuid;
@@ -25,6 +26,19 @@ const VANISHED: &str = "\
 there is no archive here, but the cluster has had one at this URL; mount its volume, or check the AWS_* variables. If it is gone for \
 good, begin it again with `cairn backup create --new-archive`";
 
+const UNRECORDED: &str = "\
+there is no archive here, and release 0.3.0 did not record where this cluster was backed up; mount the archive's volume, or begin a new \
+archive with `cairn backup create`";
+
+/// Where a command may begin an archive.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Begins {
+    Anywhere,
+    UnlessUsed,
+    /// For an agent, which restarts unattended: also not in a directory that release 0.3.0 may have used.
+    IfCertainlyUnused,
+}
+
 /// The cluster's record of a location.
 pub(super) struct Location {
     cairn: Cairn,
@@ -32,10 +46,10 @@ pub(super) struct Location {
     unrecorded: Vec<u128>,
 }
 
-/// Returns an agent whose archive exists and is checked. `is_new` allows an archive to begin where the cluster has had one.
+/// Returns an agent whose archive exists and is checked.
 pub(super) async fn open(
     destination: &Destination,
-    is_new: bool,
+    begins: Begins,
     mut settings: AgentSettings,
     log_level: &str,
     options: &GlobalOptions,
@@ -60,8 +74,9 @@ pub(super) async fn open(
     let digests = target.digests()?;
     let agent = match if may_exist { checked_agent(false).await } else { Err(Error::NoArchive) } {
         Err(Error::NoArchive) => {
-            if !is_new && was_used(&cairn, &digests).await? {
-                bail!(ExitError::new(Exit::Rejected, VANISHED));
+            if begins != Begins::Anywhere {
+                let needs_record = begins == Begins::IfCertainlyUnused && matches!(target, Target::Directory(_));
+                check_unused(&cairn, &digests, needs_record).await?;
             }
             checked_agent(true).await?;
             eprint_line(format_args!("cairn: began a new archive at {target}"));
@@ -78,22 +93,25 @@ pub(super) async fn open(
     Ok((agent, location))
 }
 
-async fn was_used(cairn: &Cairn, digests: &[u128]) -> Result<bool, cairn_client::Error> {
+async fn check_unused(cairn: &Cairn, digests: &[u128], needs_record: bool) -> anyhow::Result<()> {
     for digest in digests {
-        match cairn.backup(0).location(*digest, false).await {
-            // Nodes of 0.3.0 remember nothing, and must still be backed up.
-            Ok(false) | Err(cairn_client::Error::Invalid { .. }) => {}
-            known => return known,
+        let found = match cairn.backup(0).location(*digest, false).await {
+            // Nodes of 0.3.0 lack the call.
+            Err(cairn_client::Error::Invalid { .. }) => LocationResponse { known: false, unrecorded: true },
+            found => found?,
+        };
+        if found.known || (found.unrecorded && needs_record) {
+            bail!(ExitError::new(Exit::Rejected, if found.known { VANISHED } else { UNRECORDED }));
         }
     }
-    Ok(false)
+    Ok(())
 }
 
 impl Location {
     /// A failure is no reason to omit a backup.
     async fn record(&mut self) -> bool {
         while let Some(&digest) = self.unrecorded.last()
-            && self.cairn.with_deadline(RECORD_WAIT_MAX).backup(0).location(digest, true).await.unwrap_or(false)
+            && self.cairn.with_deadline(RECORD_WAIT_MAX).backup(0).location(digest, true).await.is_ok_and(|found| found.known)
         {
             self.unrecorded.pop();
         }
