@@ -18,7 +18,7 @@ mod supervisor;
 pub(crate) mod unacknowledged;
 pub(crate) mod undeleted;
 
-pub(crate) use lineage::restored_cluster_id;
+pub(crate) use lineage::{restored_at, restored_cluster_id};
 pub(crate) use record::all as records;
 pub(crate) use record::is_deleted;
 pub(crate) use supervisor::supervise;

@@ -283,7 +283,7 @@ impl ShardStore {
         self.inner.settings.state_machine.version()
     }
 
-    /// Two numbers that change whenever events are deleted. They are local to this replica and this run.
+    /// Two numbers that change whenever events are deleted or skipped, or that is undone. They are local to this replica and this run.
     #[must_use]
     pub fn deletions(&self) -> (u64, u64) {
         let state = self.inner.state();

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_machine::{JournalSummary, NodeId, PersistenceId, Position, ShardId, WriterId};
+use cairn_machine::{JournalSummary, NodeId, PersistenceId, Position, ShardId, Timestamp, WriterId};
 use cairn_raft::{Identity, NodeInfo};
 use cairn_storage::blocking::BlockingExt;
 use cairn_storage::fs::DirLock;
@@ -50,13 +50,15 @@ pub struct Source {
     pub cluster_id: Uuid,
     /// Its shard count.
     pub shards: u16,
+    /// A time that is known to have passed, such as that of an earlier restore. The restore is dated later, whatever the clock says.
+    pub passed: Timestamp,
 }
 
 impl Source {
     /// Describes a cluster.
     #[must_use]
     pub fn new(cluster_id: Uuid, shards: u16) -> Self {
-        Self { cluster_id, shards }
+        Self { cluster_id, shards, passed: Timestamp(0) }
     }
 }
 
@@ -111,7 +113,8 @@ impl Restore {
         let mut random = StdRng::from_seed(components.seed);
         let mut uuid = || uuid::Builder::from_random_bytes(random.random()).into_uuid();
         let (instance_id, wal_id) = (uuid(), uuid());
-        let cluster_id = consume::restored_cluster_id(source.cluster_id, components.clock.now(), random.random());
+        let now = components.clock.now().max(Timestamp(source.passed.0.saturating_add(1_000)));
+        let cluster_id = consume::restored_cluster_id(source.cluster_id, now, random.random());
         let settings = node_settings(settings, components, Source { cluster_id, ..source })?;
         let dir = components.data_dir(&settings);
         let lock = target::claim(&*components.fs, &dir).await?;
@@ -152,6 +155,12 @@ impl Restore {
             shards.push(ShardRestore::new(store));
         }
         Ok(Self { source, settings, components: components.clone(), dir, instance_id, wal_id, shards, log, _lock: lock })
+    }
+
+    /// The time in the new cluster's id, which is the generation of the events that the cluster writes.
+    #[must_use]
+    pub fn time(&self) -> Timestamp {
+        consume::restored_at(self.settings.cluster.id)
     }
 
     /// Starts a shard's checkpoint, which replaces what the shard holds. `bytes` is its estimated size, or 0 if that is unknown.

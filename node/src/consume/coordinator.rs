@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 use super::assignment::MemberId;
 use super::dispatcher::{Departure, Dispatcher};
-use super::lineage::Lineage;
+use super::lineage::{self, Lineage};
 use super::member::{Deleted, Delivery, Outbox};
 use super::reader::Reader;
 use super::record;
@@ -83,9 +83,10 @@ async fn take_over(core: &Core, name: &PersistenceId) -> Result<StoredGroup, Fai
         let foreign = || Failure::new(Reason::Damaged, format!("group {name} belongs to cluster {ancestor}; seek or delete it"));
         group.rewind_to(&forks_from(core, ancestor, deadline).await?.ok_or_else(foreign)?);
         group.set_paused(PauseReason::Restore);
+        group.stopped = false;
         group.cluster_id = Bytes::copy_from_slice(core.identity.cluster_id.as_bytes());
     }
-    group.raise_epoch(core.clock.now());
+    group.raise_epoch(lineage::now(core));
     group.coordinator = core.own.node_id.0;
     save(core, name, stored, record::encode(&group)).await?;
     Ok(group)
@@ -388,9 +389,9 @@ impl<'a> Coordinator<'a> {
         self.reading.add_to(&mut progress);
         self.charge(self.members.len() + progress.holds.len());
         let StoredGroup { settings, cluster_id, generation, coordinator, epoch, changes, .. } = self.group.clone();
-        let paused = self.dispatcher.paused().into();
-        let record =
-            record::encode(&StoredGroup { settings, cluster_id, generation, coordinator, epoch, changes, paused, ..progress });
+        progress.set_paused(self.dispatcher.paused());
+        progress.stopped = self.dispatcher.is_stopped();
+        let record = record::encode(&StoredGroup { settings, cluster_id, generation, coordinator, epoch, changes, ..progress });
         if record != self.saved || !self.actions.is_empty() {
             let done = save(self.core, self.name, self.saved.clone(), record.clone()).boxed();
             self.saving = Some(Saving { record, done, actions: std::mem::take(&mut self.actions) });

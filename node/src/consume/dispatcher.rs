@@ -119,7 +119,7 @@ impl Dispatcher {
         let buffer = Buffer::new(group);
         Self {
             settings: group.settings.clone().unwrap_or_default(),
-            failures: Failures::of(&buffer),
+            failures: Failures::of(&buffer, group.stopped),
             buffer,
             members: BTreeMap::new(),
             departed: VecDeque::new(),
@@ -141,6 +141,10 @@ impl Dispatcher {
 
     pub(super) fn paused(&self) -> PauseReason {
         self.paused
+    }
+
+    pub(super) fn is_stopped(&self) -> bool {
+        self.failures.is_stopped
     }
 
     pub(super) fn set_paused(&mut self, reason: PauseReason) {

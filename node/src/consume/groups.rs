@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{error_texts, record};
+use super::{error_texts, lineage, record};
 use crate::access::{Caller, Grants, Visible};
 use crate::core::Core;
 use crate::core::coordinators::{Answers, Batches, Request};
@@ -77,7 +77,8 @@ pub(crate) async fn set_limits(core: &Core, request: &v1::UpdateGroupRequest, de
         let old = group.settings.take().unwrap_or_default();
         let given = v1::GroupSettings { ack_timeout_millis, attempts_max, parked_max, ..old.clone() };
         group.settings = Some(record::settings(or_limits_of(given, &old))?);
-        Ok(Some(group))
+        // It stops again if the new limit is too low as well.
+        Ok(Some(StoredGroup { stopped: false, ..group }))
     })
     .await
 }
@@ -130,7 +131,7 @@ pub(super) async fn update(
             return Ok(());
         }
         let mut new = change(group)?;
-        new.iter_mut().for_each(|new| new.raise_epoch(core.clock.now()));
+        new.iter_mut().for_each(|new| new.raise_epoch(lineage::now(core)));
         if replaced(record::replace(core, name, Some(&old), new.as_ref().map(record::encode), deadline).await)? {
             return Ok(());
         }

@@ -20,6 +20,16 @@ pub(crate) fn restored_cluster_id(parent: Uuid, now: Timestamp, random: [u8; 10]
     uuid::Builder::from_unix_timestamp_millis(millis.unsigned_abs(), &random).into_uuid()
 }
 
+/// The time that epochs start from. It is never before the cluster's restore, whatever the clocks say.
+pub(super) fn now(core: &Core) -> Timestamp {
+    core.clock.now().max(restored_at(core.identity.cluster_id))
+}
+
+/// The time in the id of a restored cluster.
+pub(crate) fn restored_at(id: Uuid) -> Timestamp {
+    Timestamp(millis_of(id) * 1_000)
+}
+
 /// 0 for an id without a time, as release 0.3.0 gave to restored clusters.
 fn millis_of(id: Uuid) -> i64 {
     if id.get_version() == Some(Version::SortRand) { (id.as_u128() >> 80) as i64 } else { 0 }

@@ -385,6 +385,67 @@ async fn figures_without_members_are_true_after_deletions_and_a_restart() {
 }
 
 #[tokio::test]
+async fn figures_without_members_follow_undeletes_and_skips() {
+    for tag in ["", "red"] {
+        let cluster = Cluster::bootstrap_stable(1, 1).await;
+        let cairn = cairn_testkit::client_of(cluster.node(1)).await;
+        let figures_are = async |lag_and_deleted| {
+            until(&cluster, "the figures are true", |group| (group.lag_events, group.deleted_events) == lag_and_deleted).await
+        };
+        create(&cluster, GroupSettings { tag: tag.to_owned(), ..GroupSettings::default() }).await;
+        write(&cluster, "first", [tagged(1)]).await;
+        write(&cluster, "a", (1..=9).map(tagged)).await;
+        figures_are((10, 0)).await;
+        delete(&cluster, "a", 6, false).await;
+        figures_are((4, 6)).await;
+        let undelete = v1::UndeleteRequest { persistence_id: "a".to_owned(), from: 1, ..Default::default() };
+        cairn.maintenance().undelete(undelete).await.expect("undeletes");
+        figures_are((10, 0)).await;
+        for (is_skipped, figures) in [(true, (9, 1)), (false, (10, 0))] {
+            repair(&cairn, "a", 8, v1::repair_request::Change::Skip(is_skipped)).await;
+            figures_are(figures).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn stopped_group_stays_stopped_across_a_restart_until_its_limit_is_raised() {
+    let mut cluster = Cluster::bootstrap_stable(1, 1).await;
+    create(&cluster, GroupSettings { attempts_max: 1, parked_max: 1, ..GroupSettings::default() }).await;
+    let mut member = Member::join(&cluster, 1, 0).await;
+    for (id, state) in [("bad1", GroupState::Running), ("bad2", GroupState::Stopped)] {
+        write(&cluster, id, [tagged(1)]).await;
+        write(&cluster, id, [tagged(2)]).await;
+        tokio::select! {
+            seen = member.take_except(usize::MAX, (id, 2)) => unreachable!("{seen:?}"),
+            _ = until(&cluster, "it is blamed", |group| group.parked.len() == 1 && group.state() == state) => {}
+        }
+    }
+    restart(&mut cluster).await;
+    write(&cluster, "good", [tagged(1)]).await;
+    let _waiting = Member::join(&cluster, 1, 0).await;
+    assert_eq!(until(&cluster, "it has a member", |group| !group.members.is_empty()).await.state(), GroupState::Stopped);
+    let raise = v1::UpdateGroupRequest { group: GROUP.to_owned(), parked_max: 2, ..Default::default() };
+    consumers(&cluster, 1).update(raise).await.expect("sets the limit");
+    assert_eq!(Member::join(&cluster, 1, 0).await.take_except(1, ("bad2", 2)).await, seen([("good", &[1])]));
+}
+
+#[tokio::test]
+async fn start_of_a_write_arrives_if_the_rest_is_on_later_pages_and_skipped() {
+    let cluster = Cluster::bootstrap_stable(1, 1).await;
+    let cairn = cairn_testkit::client_of(cluster.node(1)).await;
+    for (id, skipped) in [("a", &[2, 3][..]), ("b", &[2]), ("c", &[3])] {
+        // Each event fills a page.
+        write(&cluster, id, (1..=3).map(|number| event(number, &vec![7; 600_000]))).await;
+        for number in skipped {
+            repair(&cairn, id, *number, v1::repair_request::Change::Skip(true)).await;
+        }
+    }
+    create(&cluster, GroupSettings::default()).await;
+    assert_eq!(Member::join(&cluster, 1, 0).await.take(5).await, seen([("a", &[1]), ("b", &[1, 3]), ("c", &[1, 2])]));
+}
+
+#[tokio::test]
 async fn events_that_a_member_has_left_in_the_buffer_leave_the_lag_when_they_are_deleted() {
     let mut cluster = Cluster::bootstrap_stable(1, 1).await;
     create(&cluster, GroupSettings::default()).await;

@@ -133,6 +133,22 @@ impl Archive {
         Self { objects: self.objects.with_few_attempts(), ..self.clone() }
     }
 
+    /// The latest time that the archive knows of: that of its newest restore point, or of a [recorded](Self::record_restore) restore.
+    ///
+    /// # Errors
+    /// If the store fails.
+    pub async fn latest_time(&self) -> Result<Timestamp, Error> {
+        Ok(Timestamp(self.manifest.time.max(self.objects.last_restore().await?)))
+    }
+
+    /// Records the time of a restore, so that the next one can be dated later on a machine whose clock is behind.
+    ///
+    /// # Errors
+    /// If the store fails, or the caller may only read it.
+    pub async fn record_restore(&self, time: Timestamp) -> Result<(), Error> {
+        self.objects.with_one_attempt().create(Name::Restore(time.0), PutPayload::new()).await
+    }
+
     /// The id of the cluster that the archive holds.
     #[must_use]
     pub fn cluster_id(&self) -> Uuid {

@@ -6,6 +6,7 @@
 //! | `cairn-reserve` | None: it only takes up space | |
 //! | `bases/<first_increment>-shard-<shard>-<id>-<part>` | Empty | [`Frames`] |
 //! | `increments/<number>` | [`Manifest`] | [`Entries`] |
+//! | `restores/<microseconds>` | None: it is empty, and its name is the time of a restore | |
 //!
 //! Objects are immutable and written with create-if-absent. Increments are numbered densely from 1, so creating the next one is
 //! a compare-and-swap on the whole archive. A base counts only once a manifest refers to it.
@@ -23,6 +24,7 @@ use prost::Message;
 
 pub(crate) const BASES: &str = "bases";
 pub(crate) const INCREMENTS: &str = "increments";
+pub(crate) const RESTORES: &str = "restores";
 /// What a request costs a restore, in bytes. It makes many small increments lead to a new base too.
 pub(crate) const REQUEST_COST: u64 = 16 << 10;
 
@@ -33,6 +35,7 @@ pub(crate) enum Name {
     Reserve,
     Part { first_increment: u64, shard: u16, id: u64, part: u32 },
     Increment(u64),
+    Restore(i64),
 }
 
 impl Name {
@@ -47,6 +50,7 @@ impl Name {
             ("", ["cairn", "archive"]) => Self::Header,
             ("", ["cairn", "reserve"]) => Self::Reserve,
             (INCREMENTS, [number]) => Self::Increment(number.parse().ok()?),
+            (RESTORES, [time]) => Self::Restore(time.parse().ok()?),
             (BASES, [first_increment, "shard", shard, id, part]) => Self::Part {
                 first_increment: first_increment.parse().ok()?,
                 shard: shard.parse().ok()?,
@@ -68,6 +72,7 @@ impl fmt::Display for Name {
                 write!(out, "{BASES}/{first_increment:012}-shard-{shard}-{id:016x}-{part:06}")
             }
             Self::Increment(number) => write!(out, "{INCREMENTS}/{number:012}"),
+            Self::Restore(time) => write!(out, "{RESTORES}/{time}"),
         }
     }
 }
@@ -132,7 +137,7 @@ impl Manifest {
     /// Whether this restore point or a later one may need an object.
     pub(crate) fn retains(&self, name: Name) -> bool {
         match name {
-            Name::Header | Name::Reserve => true,
+            Name::Header | Name::Reserve | Name::Restore(_) => true,
             Name::Increment(number) => number >= self.first_needed(),
             Name::Part { first_increment, shard, .. } => self
                 .shards

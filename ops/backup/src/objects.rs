@@ -14,7 +14,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 
 use crate::error::Error;
-use crate::format::{BASES, INCREMENTS, Name};
+use crate::format::{BASES, INCREMENTS, Name, RESTORES};
 
 /// The default limit of one attempt. It only catches a store that has no timeouts of its own, such as a hung mount.
 pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
@@ -156,6 +156,17 @@ impl Objects {
             true
         };
         self.list(BASES, None, add).await
+    }
+
+    /// The time of the latest recorded restore, or 0.
+    pub(crate) async fn last_restore(&self) -> Result<i64, Error> {
+        let add = |last: &mut i64, name, _| {
+            if let Name::Restore(time) = name {
+                *last = time.max(*last);
+            }
+            true
+        };
+        self.list(RESTORES, None, add).await
     }
 
     /// The increments that exist in a range, ascending. Lists little beyond the range, unless the store's listings are unordered.

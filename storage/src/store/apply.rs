@@ -442,11 +442,12 @@ impl<'a> ApplyView<'a> {
     }
 
     fn put_head(&mut self, persistence_id: PersistenceId, head: Head) {
-        if head.deleted_to.0 > 0 {
+        if head.deleted_to.0 > 0 || head.revisions > 0 {
             let known = self.state.head_with_hint(&persistence_id, self.guess.get());
             let known = known.or_else(|| self.loaded.heads.get(&persistence_id)?.as_ref());
-            let (deleted_before, removed_before) = known.map(|known| (known.deleted_to, known.removed_to)).unwrap_or_default();
-            self.state.deletions += u64::from(head.deleted_to > deleted_before);
+            let (visible_before, removed_before) =
+                known.map(|known| ((known.deleted_to, known.revisions), known.removed_to)).unwrap_or_default();
+            self.state.deletions += u64::from((head.deleted_to, head.revisions) != visible_before);
             if head.removed_to.0 > 0 {
                 self.state.active.remove(head.journal, removed_before, head.removed_to);
             }

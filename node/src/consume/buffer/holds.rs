@@ -123,20 +123,23 @@ impl Buffer {
         deleted
     }
 
-    /// Takes over a new count of what a held id has on disk from the number `from` on. Returns how many events have vanished.
+    /// Takes over a new count of what a held id has on disk from the number `from` on. Returns how many events have vanished, which
+    /// is negative after an undelete.
     pub(in crate::consume) fn recount(
         &mut self,
         id: &PersistenceId,
         from: SequenceNumber,
         events: u64,
         oldest: Option<Timestamp>,
-    ) -> u64 {
+    ) -> i64 {
         let Some(hold) = self.holds.get_mut(id).filter(|hold| hold.number == from) else { return 0 };
         hold.timestamp = oldest;
         if events == 0 && hold.error().is_none() {
             hold.state = HoldState::CaughtUp;
         }
-        std::mem::replace(&mut hold.waiting, events).saturating_sub(events)
+        let vanished = hold.known_events().map_or(0, |known| known.cast_signed() - events.cast_signed());
+        hold.waiting = events;
+        vanished
     }
 
     /// Holds an id at its oldest write, which has failed, and drops its events from the buffer.

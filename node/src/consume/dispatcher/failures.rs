@@ -20,6 +20,8 @@ use crate::consume::record::{HOLDS_BYTES_MAX, PARKED_BYTES_MAX};
 
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(50);
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// A write that has failed this often without blame has been through an outage. One event that gets through may not be its end.
+const OUTAGE_FAILURES: u32 = 6;
 const ERROR_BYTES_MAX: usize = 200;
 const FAILING_LISTED_MAX: usize = 100;
 /// Errors of failing ids are not stored.
@@ -28,7 +30,7 @@ const EARLIER_ERROR: &str = "it failed before the group's coordinator changed";
 /// The failures of an id's oldest write.
 #[derive(Default)]
 struct Failing {
-    /// See [`Search`].
+    /// A failure counts only after the success of a later batch than this. See [`Search`].
     failed_after: BatchId,
     /// Its failures, and those that count against it. Both are 0 after an operator's retry.
     failures: u32,
@@ -51,11 +53,11 @@ pub(super) struct Failures {
 }
 
 impl Failures {
-    pub(super) fn of(buffer: &Buffer) -> Self {
+    pub(super) fn of(buffer: &Buffer, is_stopped: bool) -> Self {
         let earlier = || Failing { failures: 1, error: EARLIER_ERROR.to_owned(), ..Failing::default() };
         let failing = buffer.holds().iter().filter(|(_, hold)| hold.failing_to.is_some() && hold.error().is_none());
         let parked = buffer.holds().values().filter_map(Hold::error).count();
-        Self { failing: failing.map(|(id, _)| (id.clone(), earlier())).collect(), parked, ..Self::default() }
+        Self { failing: failing.map(|(id, _)| (id.clone(), earlier())).collect(), parked, is_stopped, ..Self::default() }
     }
 
     pub(super) fn has(&self, id: &PersistenceId) -> bool {
@@ -134,6 +136,9 @@ impl Dispatcher {
         let write = failing.entry(id.clone()).or_insert_with(|| Failing { failed_after, ..Failing::default() });
         (write.failures, write.attempts) = (write.failures.saturating_add(1), write.attempts.saturating_add(is_blamed.into()));
         write.error.clone_from(last_error);
+        if is_blamed && write.failures - write.attempts >= OUTAGE_FAILURES {
+            write.failed_after = self.last_batch;
+        }
         if is_blamed && write.attempts >= self.settings.attempts_max {
             if *parked < self.settings.parked_max as usize && self.buffer.hold_bytes_with(id, last_error) <= PARKED_BYTES_MAX {
                 self.buffer.hold(id, HoldState::Parked(last_error.clone()));

@@ -85,7 +85,7 @@ impl World {
         let StoredGroup { finished, holds, counted, .. } = self.dispatcher.buffer.progress();
         let read =
             counted.iter().enumerate().map(|(shard, at)| self.group.read.get(shard).map_or(*at, |read| *read.max(at))).collect();
-        self.group = StoredGroup { finished, holds, read, ..self.group.clone() };
+        self.group = StoredGroup { finished, holds, read, stopped: self.dispatcher.is_stopped(), ..self.group.clone() };
         self.dispatcher = Dispatcher::new(&self.group);
         self.members.clear();
         self.unanswered.clear();
@@ -307,6 +307,22 @@ fn destination_that_accepts_one_retry_during_an_outage_parks_nothing() {
 }
 
 #[test]
+fn destination_that_accepts_some_new_events_during_an_outage_parks_nothing() {
+    for names in [&["one"][..], &["one", "two", "three"]] {
+        let mut world = World::with_named(names, 60);
+        let succeeds = |batch: &Batch| batch.journals.iter().all(|journal| journal.id.as_str().starts_with("lucky"));
+        world.run(10, succeeds);
+        for lucky in 0..4 {
+            world.write(&id(format!("lucky{lucky}")), 1);
+            world.run(60, succeeds);
+        }
+        assert_eq!((world.parked(), world.unfinished().len()), (vec![], 60));
+        world.run(15, |_| true);
+        assert!(world.unfinished().is_empty());
+    }
+}
+
+#[test]
 fn run_of_more_bad_events_than_can_be_parked_stops_the_group_instead_of_passing_for_an_outage() {
     let mut world = World::with_named(&["one"], 500);
     let shard = Vec::from_iter(world.logs.iter().flatten().map(|(name, _)| name.clone()));
@@ -499,6 +515,8 @@ fn group_stops_at_its_limit_of_parked_ids_until_an_operator_acts() {
     let succeeds = |batch: &Batch| ![0, 37, 74].iter().any(|name| has(batch, &id(name), 1));
     world.run(60, succeeds);
     assert_eq!((world.parked().len(), world.dispatcher.state()), (2, GroupState::Stopped));
+    world.restart();
+    world.join(50);
     world.write(&id("later"), 1);
     assert_eq!((world.dispatcher.retry(Some(&id("typo"))), world.dispatcher.state()), (0, GroupState::Stopped));
     world.run(60, succeeds);

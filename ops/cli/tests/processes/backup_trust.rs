@@ -244,6 +244,24 @@ fn archive_is_not_begun_again_on_an_empty_mount_point_without_the_flag() {
 }
 
 #[test]
+fn restore_is_dated_after_every_earlier_one_although_its_clock_is_behind() {
+    const YEAR_2100_MILLIS: u128 = 4_102_444_800_000;
+    let root = ClusterDir::new();
+    let cluster = single_node(&root.cluster());
+    let path = cluster.dir.join("archive");
+    let archive = Archive::in_directory(&path);
+    archive.create(&cluster).ok();
+    let generation = |name: &str| {
+        let dir = cluster.dir.join(name).display().to_string();
+        let report = archive.run(&["-o", "json", "restore", "--data-dir", &dir, "--from"]).json();
+        report["cluster_id"].as_str().and_then(|id| id.parse::<uuid::Uuid>().ok()).expect("an id").as_u128() >> 80
+    };
+    assert!(generation("first") < YEAR_2100_MILLIS);
+    std::fs::write(path.join(format!("restores/{YEAR_2100_MILLIS}000")), "").expect("the first restore has made the folder");
+    assert_eq!([generation("second"), generation("third")], [YEAR_2100_MILLIS + 1, YEAR_2100_MILLIS + 2]);
+}
+
+#[test]
 fn restore_warns_of_read_models_and_its_command_lists_the_journals_that_went_back() {
     let root = ClusterDir::new();
     let mut cluster = single_node(&root.cluster());

@@ -1,6 +1,6 @@
 //! Takes deleted events out of the lag of a group that is not delivering. One that delivers finds them as it goes.
 //!
-//! After the start and after any deletion, one pass checks the buffered ids, the held ids and the backlog of each shard.
+//! After the start and after any deletion, skip or undelete, one pass checks the buffered ids, the held ids and the backlog of each shard.
 
 use std::time::Duration;
 
@@ -93,7 +93,8 @@ impl<'a> Reading<'a> {
             let Some(hold) = buffer.holds().get(&id).filter(|hold| hold.is_on_disk() && !buffer.contains(&id)) else { continue };
             let (from, positions, known) = (hold.number, buffer.waiting_positions(hold), hold.known_events());
             return Some(self.admitted(async move {
-                let is_intact = reader.core.shard_of(&id).head(&id).await?.deleted_to < from;
+                let head = reader.core.shard_of(&id).head(&id).await?;
+                let is_intact = head.deleted_to < from && head.revisions == 0;
                 let (mut next, mut events, mut oldest) = (Some(from), 0, None);
                 while let Some(from) = next {
                     let (page, rest) = reader.journal(&id, from, positions.clone(), PAGE).await?;
@@ -129,7 +130,8 @@ impl<'a> Reading<'a> {
                 self.deleted += marks.into_iter().map(|(id, to)| dispatcher.put_back(id, to) as u64).sum::<u64>()
             }
             Rechecked::Held { id, from, events, oldest } => {
-                self.deleted += dispatcher.buffer.recount(&id, from, events, oldest.map(|oldest| self.known_or_now(oldest)));
+                let vanished = dispatcher.buffer.recount(&id, from, events, oldest.map(|oldest| self.known_or_now(oldest)));
+                self.deleted = self.deleted.saturating_add_signed(vanished);
                 if dispatcher.buffer.holds().get(&id).is_some_and(|hold| !hold.is_on_disk()) {
                     dispatcher.end_failure(&id);
                 }
