@@ -442,9 +442,10 @@ async fn client_continues_after_the_leader_is_killed() {
 }
 
 /// Each leader transfers leadership first, so writers see no errors and no long waits.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rolling_restart_causes_no_client_errors() {
-    let mut cluster = Cluster::bootstrap(3, 2).await;
+    let mut cluster = Cluster::on_test_runtime(3, 2, |_| {});
+    cluster.start_all().await;
     let cairn = client_of_all(&cluster).await;
     let restarted = std::cell::Cell::new(false);
     let writes = async {
@@ -460,6 +461,8 @@ async fn rolling_restart_causes_no_client_errors() {
                 longest = longest.max(start_time.elapsed());
             }
             number += 1;
+            // A paused clock advances only while the runtime is idle.
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
         (number, longest)
     };
@@ -472,7 +475,6 @@ async fn rolling_restart_causes_no_client_errors() {
         restarted.set(true);
     };
     let ((number, longest), ()) = tokio::join!(writes, restarts);
-    // Allows for a debug build that runs alongside other tests.
     assert!(longest < Duration::from_secs(2), "an append took {longest:?}");
     for journal in 0..8 {
         let expected: Vec<_> = (0..number).map(|number| number.to_be_bytes().to_vec()).collect();

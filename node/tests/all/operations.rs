@@ -509,9 +509,10 @@ async fn node_restored_from_an_older_copy_fails_and_is_quarantined() {
     cluster.write("account-1", 11, b"the others go on").await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn read_only_clears_promptly_during_a_leadership_transfer() {
-    let cluster = Cluster::with_settings(3, 8, |settings| settings.disk.check_interval_ms = 20).await;
+    let mut cluster = Cluster::on_test_runtime(3, 8, |settings| settings.disk.check_interval_ms = 20);
+    cluster.start_all().await;
     eventually("node 1 leads its share", async || (cluster.node(1).leads().len() > 1).then_some(())).await;
     let led = cluster.node(1).leads().len();
     // No node can take over, because votes wait for the disk.

@@ -29,24 +29,19 @@ async fn wait_until_all_tasks_end() {
     eventually("all tasks have ended", async || (alive() == 0).then_some(())).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn node_with_a_stalled_disk_stops_on_time() {
-    let mut cluster = Cluster::with_settings(3, SHARDS, |settings| {
-        settings.shutdown_deadline_ms = 500;
-        // On a busy machine, this many concurrent elections exceed the default timeout.
-        settings.raft.election_timeout_ms_min *= 3;
-        settings.raft.election_timeout_ms_max *= 3;
-    })
-    .await;
+    let mut cluster = Cluster::on_test_runtime(3, SHARDS, |settings| settings.shutdown_deadline_ms = 500);
+    cluster.start_all().await;
     let fs = cluster.members[&3].memory_fs().clone();
     eventually("node 1 leads its share", async || (cluster.node(1).leads().len() > 4).then_some(())).await;
     fs.hold_syncs(true);
-    cluster.kill(1);
-    // Several elections fail. In the dead node's shards, node 3 votes for itself or node 2 and waits for its disk.
+    cluster.stop(1).await;
+    // Several elections fail. In the stopped node's shards, node 3 votes for itself or node 2 and waits for its disk.
     tokio::time::sleep(Duration::from_millis(4_500)).await;
     let start_time = Instant::now();
     tokio::time::timeout(WAIT_MAX, cluster.stop(3)).await.expect("it stops");
-    // The deadline, 1 s each for the Raft cores, WAL and tasks, and the runtime's shutdown.
+    // The deadline, 1 s each for the Raft cores, WAL and tasks, and a margin.
     assert!(start_time.elapsed() < Duration::from_secs(6), "{:?}", start_time.elapsed());
 }
 

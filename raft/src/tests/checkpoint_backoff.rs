@@ -25,13 +25,13 @@ pub(super) async fn send(
     network.full_snapshot(vote, snapshot, cancel, RPCOption::new(Duration::from_secs(1))).await.map(drop)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn backoff_for_a_full_follower_can_be_canceled() {
-    let cluster = TestCluster::bootstrapped(1).await;
+    let cluster = TestCluster::in_virtual_time(1, 1).await;
     cluster.write("a", 1).await;
     let mut full = Node::new(2, cluster.nodes[0].cluster_id);
     full.disk.fill_up_after(0);
-    full.start(&cluster.network).await.expect("it starts");
+    full.start_here(&cluster.network).await;
     let cancel = async {
         tokio::time::sleep(Duration::from_secs(2)).await;
         ReplicationClosed::new("over")
@@ -43,12 +43,12 @@ async fn backoff_for_a_full_follower_can_be_canceled() {
 }
 
 /// Each attempt flushes the leader's state store, and the other install may take minutes.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn follower_installing_another_checkpoint_is_backed_off() {
-    let cluster = TestCluster::bootstrapped(1).await;
+    let cluster = TestCluster::in_virtual_time(1, 1).await;
     cluster.write("a", 1).await;
     let mut busy = Node::new(2, cluster.nodes[0].cluster_id);
-    busy.start(&cluster.network).await.expect("it starts");
+    busy.start_here(&cluster.network).await;
     let _other = busy.group().store().begin_install(0).await.expect("the install starts");
     let started = Instant::now();
     let sent = send(&cluster, &busy, std::future::pending()).await;

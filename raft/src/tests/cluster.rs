@@ -22,20 +22,28 @@ async fn three_initial_members_bootstrap_and_replicate() {
 }
 
 #[tokio::test]
-async fn killed_leader_is_replaced_within_1500_ms_without_data_loss() {
+async fn killed_leader_is_replaced_without_data_loss() {
     let mut cluster = TestCluster::bootstrapped(3).await;
     for number in 1..=5 {
         cluster.write("a", number).await;
     }
     let leader = cluster.leader().await;
     cluster.nodes[leader].kill();
-    let killed = Instant::now();
     cluster.write("a", 6).await;
-    let gap = killed.elapsed();
-    assert!(gap < Duration::from_millis(1_500), "writes resumed only after {gap:?}");
     cluster.start(leader).await;
     cluster.write("a", 7).await;
     cluster.converge("a", &(1..=7).collect::<Vec<_>>()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_leader_is_replaced_within_1500_ms() {
+    let cluster = TestCluster::in_virtual_time(3, 1).await;
+    cluster.write("a", 1).await;
+    let leader = cluster.leader().await;
+    cluster.network.disconnect(&cluster.nodes[leader].info.peer_address);
+    let lost = Instant::now();
+    cluster.write_among(&[(leader + 1) % 3, (leader + 2) % 3], "a", 2, Bytes::new()).await;
+    assert!(lost.elapsed() < Duration::from_millis(1_500), "writes resumed only after {:?}", lost.elapsed());
 }
 
 #[tokio::test]
@@ -132,15 +140,14 @@ async fn leader_reaching_one_of_three_followers_steps_down() {
 }
 
 #[tokio::test]
-async fn single_node_serves_linearizable_reads_and_restarts_quickly() {
+async fn single_node_serves_linearizable_reads_and_restarts_without_an_election_timeout() {
     let mut cluster = TestCluster::bootstrapped(1).await;
     cluster.write("a", 1).await;
     cluster.nodes[0].group().read_barrier(Duration::from_secs(5)).await.expect("a barrier is reached");
     cluster.nodes[0].kill();
-    let killed = Instant::now();
+    cluster.nodes[0].settings.timing = cluster.nodes[0].settings.timing.slower(100);
     cluster.start(0).await;
     cluster.nodes[0].group().read_barrier(Duration::from_secs(5)).await.expect("it leads again");
-    assert!(killed.elapsed() < Duration::from_secs(2), "{:?}", killed.elapsed());
     assert_eq!(cluster.nodes[0].events("a").await.len(), 1, "a read after a restart sees what was acknowledged before it");
 }
 

@@ -42,7 +42,7 @@ use std::time::Duration;
 use cairn_client::{Cairn, NewEvent};
 use cairn_simulation::internals::{ExternalWorkload, history_lines};
 use rustix::process::Signal;
-use support::{Cluster, now, pause, skip, traces_or_skips, wait_for};
+use support::{Cluster, pause, skip, traces_or_skips, wait_for};
 use tempfile::TempDir;
 
 const MIB: u64 = 1024 * 1024;
@@ -150,8 +150,6 @@ fn no_acknowledged_write_is_lost_when_nodes_are_killed_or_paused() {
 
 #[test]
 fn graceful_stop_transfers_leadership_without_client_errors() {
-    /// Shorter than an election here (at least 4.5 s), and much longer than the few fsyncs of a transfer on a slow disk.
-    const GAP_MAX: Duration = Duration::from_secs(3);
     let root = ClusterDir::new();
     let mut cluster = create_cluster(&root.cluster());
     start_with(&mut cluster, "[raft]\nelection_timeout_ms_min = 2000\nelection_timeout_ms_max = 2500\n");
@@ -163,37 +161,30 @@ fn graceful_stop_transfers_leadership_without_client_errors() {
     for node in [1, 2, 3] {
         pause(Duration::from_millis(500));
         assert_eq!(cluster.stop_node(node), Some(0), "node {node} exits cleanly");
-        // Otherwise the node could lead again before any client had waited too long.
-        pause(GAP_MAX);
+        let shards = cluster.run(&["-o", "json", "cluster", "status"]).json()["shards"].take();
+        let has_successor = |shard: &serde_json::Value| shard["leader"].as_u64().is_some_and(|leader| leader != node as u64);
+        assert!(shards.as_array().expect("a list").iter().all(has_successor), "node {node} has left {shards} to an election");
         cluster.start_node(node);
         cluster.ready();
     }
     over.store(true, Ordering::Relaxed);
-    let ended: Vec<_> = writers.into_iter().map(|writer| runtime.block_on(writer).expect("no panic")).collect();
-    for (number, (events, longest_gap)) in ended.iter().enumerate() {
+    for (number, writer) in writers.into_iter().enumerate() {
+        let events = runtime.block_on(writer).expect("no panic");
         let stored = cluster.run(&["-o", "json", "journal", "highest", &format!("writer-{number}")]).json();
-        assert_eq!(stored["highest"].as_u64(), Some(*events), "writer {number}");
-        assert!(*longest_gap < GAP_MAX, "writer {number} waited {longest_gap:?}");
+        assert_eq!(stored["highest"].as_u64(), Some(events), "writer {number}");
     }
-    println!(
-        "{} events, longest gap {:?}",
-        ended.iter().map(|ended| ended.0).sum::<u64>(),
-        ended.iter().map(|ended| ended.1).max()
-    );
 }
 
-/// Appends events one at a time, and none may fail. Returns their count and the longest latency.
-async fn write_until(cairn: Cairn, number: usize, over: Arc<AtomicBool>) -> (u64, Duration) {
+/// Appends events one at a time, and none may fail. Returns their count.
+async fn write_until(cairn: Cairn, number: usize, over: Arc<AtomicBool>) -> u64 {
     let journal = cairn.journal(format!("writer-{number}")).expect("a name");
     let mut writer = journal.claim().await.expect("a claim");
-    let (mut events, mut longest) = (0, Duration::ZERO);
+    let mut events = 0;
     while !over.load(Ordering::Relaxed) {
-        let began = now();
         writer.append(NewEvent::from("event")).await.expect("no client sees an error");
         events += 1;
-        longest = longest.max(now() - began);
     }
-    (events, longest)
+    events
 }
 
 #[test]

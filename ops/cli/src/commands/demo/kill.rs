@@ -242,7 +242,7 @@ mod tests {
         Write { persistence_id, writer: WriterId::default(), epoch: None, after: None, atomic_writes: Vec::new() }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn missed_burst_is_retried_immediately() {
         let record = Record::new(1);
         let reply = WriteReply { highest: SequenceNumber(1), check: None, outcomes: Vec::new() };
