@@ -10,7 +10,8 @@ fix:
 
 # Run the three-node failover demo.
 demo:
-    cargo run --release -- demo
+    cargo build-quick
+    "${CARGO_TARGET_DIR:-target}/debug/cairn" demo
 
 # Test backup and restore against an S3 server on loopback (moto, installed from PyPI).
 s3:

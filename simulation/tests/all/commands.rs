@@ -4,7 +4,10 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
 
 fn simulate(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_cairn-simulation")).args(arguments).output().expect("starts")
+    Command::new(std::env::var_os("CARGO_BIN_EXE_cairn-simulation").expect("Cargo sets it"))
+        .args(arguments)
+        .output()
+        .expect("starts")
 }
 
 #[test]
@@ -42,7 +45,7 @@ fn invalid_options_are_an_error_not_a_violation() {
 
 #[test]
 fn closed_stdout_ends_a_trace_silently() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_cairn-simulation"));
+    let mut command = Command::new(std::env::var_os("CARGO_BIN_EXE_cairn-simulation").expect("Cargo sets it"));
     command.args(["replay", "--seed", "1", "--trace"]).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("starts");
     let mut line = String::new();

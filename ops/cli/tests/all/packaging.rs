@@ -100,7 +100,8 @@ fn is_in_build_context(ignore_file: &str, path: &Path) -> bool {
 fn build_context_of_the_image_has_every_file_of_the_build_and_no_local_data() {
     let metadata = cargo(&["metadata", "--format-version", "1", "--no-deps"]).json();
     let root = Path::new(text(&metadata["workspace_root"])).canonicalize().expect("it exists");
-    let mut needed = Vec::from(["Cargo.toml", "Cargo.lock", ".cargo/config.toml"].map(|name| root.join(name)));
+    let mut needed =
+        Vec::from(["Cargo.toml", "Cargo.lock", ".cargo/config.toml", ".cargo/rustc-wrapper"].map(|name| root.join(name)));
     for package in metadata["packages"].as_array().expect("packages is a list") {
         // Cargo loads every member of the workspace, also those that it does not build.
         let manifest = Path::new(text(&package["manifest_path"])).canonicalize().expect("it exists");
