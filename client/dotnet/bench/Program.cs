@@ -1,4 +1,4 @@
-// Compares Cairn with Akka.Persistence.Sql on PostgreSQL and with the in-memory journal. ops/docs/akka-net.md has the method.
+// Compares Cairn with Akka.Persistence.Sql on PostgreSQL and with the in-memory journal. ops/docs/performance.md has the method.
 // Arguments, all optional: actors (1000), rounds (3), and journals separated by commas (cairn,sql,memory).
 // With `features ENDPOINTS JOURNALS`, it runs the steps of Features instead.
 using System.Globalization;
