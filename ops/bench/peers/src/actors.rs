@@ -73,12 +73,7 @@ pub(crate) async fn append(system: &Arc<dyn System>, plan: &Plan, actors: Actors
     let meter = Meter::start(warm_up, window);
     let is_over = meter.clone();
     let load = journals.append_randomly(0, &meter, move || is_over.is_over());
-    let before = async {
-        tokio::time::sleep_until(meter.begin()).await;
-        system.store_counts().await
-    };
-    let (mut sample, before) = tokio::try_join!(measured(system, Some(&meter), None, load), before)?;
-    sample.store_counts = system.store_counts().await?.since(before);
+    let mut sample = measured(system, Some(&meter), None, load).await?;
     if restarts {
         sample.restart_seconds = Some(journals.restart_node_under_load(warm_up / 4).await?.as_secs_f64());
     }

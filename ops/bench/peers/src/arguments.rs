@@ -32,13 +32,10 @@ pub struct Arguments {
     /// Points (workloads) to run [default: all except the long ones].
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME,..")]
     points: Vec<Point>,
-    /// Journals of the `actors-100k`, `actors-real` and `scattered` points. `actors-1m` and `recovery-at-scale` have ten times as
-    /// many, and `actors-recovery` a tenth.
+    /// Journals of the `actors-100k` and `actors-real` points. `actors-1m` and `recovery-at-scale` have ten times as many, and
+    /// `actors-recovery` a tenth.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     journals: u32,
-    /// Duration of the `scattered` point, in seconds.
-    #[arg(long, default_value_t = Sizes::default().scattered_seconds, value_parser = seconds)]
-    scattered_seconds: f64,
     /// Duration of the `steady` point, in seconds.
     #[arg(long, default_value_t = Sizes::default().steady_seconds, value_parser = seconds)]
     steady_seconds: f64,
@@ -99,12 +96,7 @@ impl Arguments {
             warm_up: Duration::from_secs_f64(self.warm_up_seconds),
             duration: Duration::from_secs_f64(self.seconds),
             quiet_period: QUIET_PERIOD,
-            sizes: Sizes {
-                scattered_journals: self.journals as usize,
-                scattered_seconds: self.scattered_seconds,
-                steady_seconds: self.steady_seconds,
-                ..Sizes::default()
-            },
+            sizes: Sizes { scattered_journals: self.journals as usize, steady_seconds: self.steady_seconds, ..Sizes::default() },
         }
     }
 
@@ -156,7 +148,7 @@ mod tests {
         assert_eq!((plan.rounds, plan.duration, plan.warm_up), (3, Duration::from_secs(5), Duration::from_secs(1)));
         assert_eq!(
             (plan.points.len(), arguments.systems().len()),
-            (Point::value_variants().len() - 5, SystemName::value_variants().len())
+            (Point::value_variants().len() - 4, SystemName::value_variants().len())
         );
     }
 

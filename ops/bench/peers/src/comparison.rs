@@ -54,27 +54,16 @@ impl Measure {
     pub const FILLED: Self = higher("catch-up MB/s", |sample| Some(sample.filled_bytes_per_second? / 1e6));
     /// Server CPU time per 1,000 events.
     pub const SERVERS_PROCESSOR: Self =
-        lower("server CPU s/1000", |sample| per_thousand(sample, sample.usage?.servers_processor_seconds?));
+        lower("server CPU s/1000", |sample| per_thousand(sample, sample.usage?.servers_processor_seconds));
     /// Server CPU time per event.
     pub const SERVERS_MICROS: Self =
         lower("server CPU µs per event", |sample| Some(Self::SERVERS_PROCESSOR.of(sample)? * 1_000.0));
-    /// CPU time of the leader's runtime thread per event.
-    pub const RUNTIME_MICROS: Self = lower("leader's runtime thread, µs per event", |sample| {
-        Some(per_thousand(sample, sample.runtime_thread_seconds?)? * 1_000.0)
-    });
-    /// The work per event of one of Cairn's state stores.
-    pub const STORE_COUNTS: [Self; 4] = [
-        lower("memtable B per event", |sample| sample.store_counts.map(|counts| counts.memtable_bytes / counts.events)),
-        lower("rows flushed per event", |sample| sample.store_counts.map(|counts| counts.rows / counts.events)),
-        lower("B flushed per event", |sample| sample.store_counts.map(|counts| counts.bytes / counts.events)),
-        lower("B compacted per event", |sample| sample.store_counts.map(|counts| counts.compacted_bytes / counts.events)),
-    ];
     /// Client CPU time per 1,000 events.
     pub const CLIENT_PROCESSOR: Self =
         lower("client CPU s/1000", |sample| per_thousand(sample, sample.usage?.client_processor_seconds));
     /// Server memory.
     pub const MEMORY: Self =
-        lower("server memory MiB (PSS)", |sample| Some(sample.usage?.servers_memory_bytes? as f64 / f64::from(1 << 20)));
+        lower("server memory MiB (PSS)", |sample| Some(sample.usage?.servers_memory_bytes as f64 / f64::from(1 << 20)));
     /// Background load: cores used by unrelated processes.
     pub const OTHERS: Self = lower("background cores", |sample| sample.others_processors);
     /// Disk usage per event and node.
@@ -91,15 +80,13 @@ impl Measure {
     pub const STORM: Self = lower("s until all are recovered", |sample| sample.storm_seconds);
     /// Longest wait of any single writer during failover.
     pub const WAIT: Self = lower("longest wait ms", |sample| Some(sample.failover.as_ref()?.longest_wait_millis));
-    /// Longest time without any acknowledgement during failover.
-    pub const OUTAGE: Self = lower("longest outage ms", |sample| Some(sample.failover.as_ref()?.silence_millis));
 
     /// The primary metric of a point.
     #[must_use]
     pub fn headline(point: Point) -> Self {
         match point {
             Point::Idle => Self::IDLE,
-            Point::Disk | Point::DiskSingles => Self::DISK,
+            Point::DiskSingles => Self::DISK,
             Point::Restart => Self::RESTART,
             Point::Storm => Self::STORM,
             Point::Failover => Self::WAIT,
@@ -212,8 +199,7 @@ pub(crate) mod tests {
         let latency_buckets =
             vec![LatencyBucket { to_micros: 1_000.0, count: 90 }, LatencyBucket { to_micros: 2_000.0, count: 10 }];
         let events = events_per_second as u64 * 2;
-        let usage =
-            Usage { servers_processor_seconds: Some(1.5), client_processor_seconds: 0.5, servers_memory_bytes: Some(100 << 20) };
+        let usage = Usage { servers_processor_seconds: 1.5, client_processor_seconds: 0.5, servers_memory_bytes: 100 << 20 };
         let writes = Flow { operations: events, events, events_per_second, latency, latency_buckets, retried: 0 };
         Some(Sample { writes: Some(writes), usage: Some(usage), ..Sample::default() })
     }
@@ -227,7 +213,6 @@ pub(crate) mod tests {
         let contender = |name: &str, title: &str, skipped: Option<&str>| ContenderReport {
             name: name.to_owned(),
             title: title.to_owned(),
-            is_system: true,
             version: skipped.is_none().then(|| "1.2".to_owned()),
             skipped: skipped.map(str::to_owned),
         };
@@ -326,6 +311,6 @@ pub(crate) mod tests {
         assert_eq!(comparison.figure("other").and_then(|figure| figure.missing_reason.as_deref()), Some("no automatic failover"));
         let ours = comparison.figure("cairn").expect("the system ran");
         assert_eq!(ours.median, Some(500.0));
-        assert_eq!(Comparison::of(&report(), Point::Disk, &Measure::DISK, "cairn"), None);
+        assert_eq!(Comparison::of(&report(), Point::DiskSingles, &Measure::DISK, "cairn"), None);
     }
 }

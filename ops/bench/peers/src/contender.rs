@@ -12,7 +12,6 @@ use tokio::task::JoinSet;
 
 use crate::plan::Point;
 use crate::process::Server;
-use crate::store_counts::StoreCounts;
 
 /// The reason shown when another system skips a [Cairn-only point](Point::is_cairn_only).
 pub(crate) const NOT_MEASURED: &str = "not measured";
@@ -36,11 +35,6 @@ pub trait Contender: Send + Sync {
     /// Name in tables.
     fn title(&self) -> &'static str;
 
-    /// Whether this is a real system rather than a floor, which only measures a limit of the machine.
-    fn is_system(&self) -> bool {
-        true
-    }
-
     /// The installed version.
     ///
     /// # Errors
@@ -59,22 +53,12 @@ pub trait Contender: Send + Sync {
     async fn start(&self, dir: &Path) -> Result<Arc<dyn System>>;
 }
 
-/// A running cluster and its clients. Floors only support writes and keep the other methods' defaults.
+/// A running cluster and its clients. A driver keeps the default of each method that only its skipped points need.
 #[async_trait]
 pub trait System: Send + Sync {
-    /// The initial server processes. Empty if the servers run in this process.
+    /// The initial server processes.
     fn servers(&self) -> &[Server] {
         &[]
-    }
-
-    /// Whether a server handles every request on its main thread, whose CPU time then limits the rate on any number of cores.
-    fn has_runtime_thread(&self) -> bool {
-        false
-    }
-
-    /// The work of Cairn's state stores so far.
-    async fn store_counts(&self) -> Result<StoreCounts> {
-        Ok(StoreCounts::default())
     }
 
     /// Each node's data directory.

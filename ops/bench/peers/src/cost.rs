@@ -9,7 +9,7 @@ use cairn_bench::Meter;
 use tokio::time::Instant;
 
 use crate::contender::System;
-use crate::machine::{ProcessorTime, disk_bytes, main_thread_seconds, memory_bytes, written_bytes};
+use crate::machine::{ProcessorTime, disk_bytes, memory_bytes, written_bytes};
 use crate::process::ids;
 use crate::report::{Flow, Sample, Usage};
 
@@ -29,16 +29,12 @@ pub(crate) async fn measured(
     let servers = ids(system.servers());
     let gauges = async {
         tokio::time::sleep_until(meter.begin()).await;
-        let with_runtime = if system.has_runtime_thread() { &servers[..] } else { &[] };
-        let threads_before = main_thread_seconds(with_runtime)?;
         let (before, started) = (read_off_thread(&servers).await?, Instant::now());
         tokio::time::sleep_until(meter.end()).await;
-        let threads = main_thread_seconds(with_runtime)?.into_iter().zip(threads_before).map(|(after, before)| after - before);
-        Ok((before, read_off_thread(&servers).await?, started.elapsed(), threads.reduce(f64::max)))
+        Ok((before, read_off_thread(&servers).await?, started.elapsed()))
     };
-    let ((), ((before, written_before), (after, written_after), between, runtime_thread_seconds)) =
-        tokio::try_join!(load, gauges)?;
-    let memory = if servers.is_empty() { None } else { Some(memory_bytes(&servers)?) };
+    let ((), ((before, written_before), (after, written_after), between)) = tokio::try_join!(load, gauges)?;
+    let memory = memory_bytes(&servers)?;
     let (usage, others) = (usage(before, after, memory), others_processors(before, after, between));
     let seconds = (meter.end() - meter.begin()).as_secs_f64();
     let flow = |meter: &Meter| Flow::of(&meter.counts(), seconds);
@@ -46,15 +42,7 @@ pub(crate) async fn measured(
     let written = written_after.zip(written_before).map(|(after, before)| after.saturating_sub(before) as f64);
     let events = writes.as_ref().map(|flow| flow.events as f64).filter(|events| *events > 0.0);
     let disk_bytes_per_event = written.zip(events).map(|(written, events)| written / events);
-    Ok(Sample {
-        writes,
-        reads,
-        usage: Some(usage),
-        others_processors: Some(others),
-        disk_bytes_per_event,
-        runtime_thread_seconds,
-        ..Sample::default()
-    })
+    Ok(Sample { writes, reads, usage: Some(usage), others_processors: Some(others), disk_bytes_per_event, ..Sample::default() })
 }
 
 /// Like [`measured`], for a fixed amount of reading. The measurement ends with `load`.
@@ -69,7 +57,7 @@ pub(crate) async fn measured_once(
     let (took, after) = (started.elapsed(), ProcessorTime::read(&servers)?);
     Ok(Sample {
         reads: Some(Flow::of(&reads.counts(), took.as_secs_f64())),
-        usage: Some(usage(before, after, Some(memory_bytes(&servers)?))),
+        usage: Some(usage(before, after, memory_bytes(&servers)?)),
         others_processors: Some(others_processors(before, after, took)),
         ..Sample::default()
     })
@@ -91,14 +79,10 @@ pub(crate) async fn with_background_load(point: impl Future<Output = Result<Samp
     Ok(Sample { others_processors: sample.others_processors.or(Some(others)), ..sample })
 }
 
-fn usage(before: ProcessorTime, after: ProcessorTime, servers_memory_bytes: Option<u64>) -> Usage {
+fn usage(before: ProcessorTime, after: ProcessorTime, servers_memory_bytes: u64) -> Usage {
     // The CPU time of a server that exited in between is lost.
-    let servers = (after.servers - before.servers).max(0.0);
-    Usage {
-        servers_processor_seconds: servers_memory_bytes.map(|_| servers),
-        client_processor_seconds: after.own - before.own,
-        servers_memory_bytes,
-    }
+    let servers_processor_seconds = (after.servers - before.servers).max(0.0);
+    Usage { servers_processor_seconds, client_processor_seconds: after.own - before.own, servers_memory_bytes }
 }
 
 fn others_processors(before: ProcessorTime, after: ProcessorTime, between: Duration) -> f64 {
@@ -154,16 +138,15 @@ mod tests {
     fn usage_is_in_seconds_and_background_load_in_cores() {
         let before = ProcessorTime { others: 100.0, servers: 10.0, own: 5.0 };
         let after = ProcessorTime { others: 101.0, servers: 12.0, own: 6.0 };
-        let usage = usage(before, after, Some(7));
-        assert_eq!((usage.servers_processor_seconds, usage.client_processor_seconds), (Some(2.0), 1.0));
+        let usage = usage(before, after, 7);
+        assert_eq!((usage.servers_processor_seconds, usage.client_processor_seconds), (2.0, 1.0));
         assert_eq!(others_processors(before, after, Duration::from_secs(2)), 0.5);
     }
 
     #[test]
-    fn floors_have_no_server_cpu_time() {
+    fn background_load_is_never_negative() {
         let before = ProcessorTime { others: 1.0, servers: 0.0, own: 1.0 };
         let after = ProcessorTime { others: 0.99, servers: 0.0, own: 2.5 };
-        assert_eq!(usage(before, after, None).servers_processor_seconds, None);
         assert_eq!(others_processors(before, after, Duration::from_secs(1)), 0.0, "ticks are not counted exactly");
     }
 }

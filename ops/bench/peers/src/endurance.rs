@@ -22,15 +22,6 @@ const GROWTH_TRIALS: usize = 4;
 /// Timeout for replacing a node.
 const REPLACE_DEADLINE: Duration = Duration::from_secs(10 * 60);
 
-/// Spreads writes over so many journals that a flush finds about one event per journal. The writers are created beforehand, like
-/// actors that have already recovered.
-pub(crate) async fn scattered(system: &Arc<dyn System>, plan: &Plan) -> Result<Sample> {
-    let all = Append { writers: plan.sizes.scattered_journals, ..Point::background() };
-    let appenders = Appenders::new(system, &Point::Scattered.name(), all).await?;
-    let meter = Meter::start(plan.warm_up, Duration::from_secs_f64(plan.sizes.scattered_seconds));
-    measured(system, Some(&meter), None, appenders.append_scattered(Point::background(), &meter)).await
-}
-
 /// Writes at a fixed rate.
 pub(crate) async fn steady(system: &Arc<dyn System>, plan: &Plan) -> Result<Sample> {
     let pace = plan.sizes.steady_events_per_second;

@@ -1,4 +1,4 @@
-//! Benchmarks Cairn against etcd, NATS JetStream, PostgreSQL, and floors that measure the machine's fsync and gRPC limits.
+//! Benchmarks Cairn against etcd, NATS JetStream and PostgreSQL.
 //!
 //! Absolute results vary between machines; ratios measured on one machine at the same time vary less. This crate therefore starts
 //! each system as a three-process cluster, runs the same workloads on each in turn, and compares results within a round.
@@ -30,7 +30,6 @@ mod report;
 mod runner;
 mod shape;
 mod statistics;
-mod store_counts;
 pub mod systems;
 mod tables;
 mod work;
@@ -46,5 +45,4 @@ pub use plots::draw;
 pub use report::{ContenderReport, Flow, LatencyBucket, PointReport, Report, Sample, Usage};
 pub use runner::{Observer, run};
 pub use statistics::{median, ratios};
-pub use store_counts::StoreCounts;
 pub use tables::{figures_markdown, figures_text, number};

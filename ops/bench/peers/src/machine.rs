@@ -121,15 +121,6 @@ pub(crate) fn written_bytes(servers: &[u32]) -> Option<u64> {
     (!servers.is_empty()).then(|| written.saturating_sub(canceled))
 }
 
-/// The CPU time of each server's main thread, in seconds.
-pub(crate) fn main_thread_seconds(servers: &[u32]) -> Result<Vec<f64>> {
-    let of = |server: &u32| {
-        let stat = Process::new(server.cast_signed())?.task_main_thread()?.stat()?;
-        Ok((stat.utime + stat.stime) as f64 / rustix::param::clock_ticks_per_second() as f64)
-    };
-    servers.iter().map(of).collect()
-}
-
 /// Drops the files under `dir` from the page cache.
 pub(crate) fn evict_from_page_cache(dir: &Path) -> Result<()> {
     let evict = |entry: std::fs::DirEntry| {

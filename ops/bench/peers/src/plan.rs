@@ -17,8 +17,6 @@ const LARGE_BYTES: usize = 4096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Point {
-    /// Disk usage per event after it has settled.
-    Disk,
     /// Disk usage per event with single-event writes interleaved over thousands of journals, so per-write overhead is not
     /// amortized.
     DiskSingles,
@@ -48,8 +46,6 @@ pub enum Point {
     Highest,
     /// Repeated replay, one long journal.
     ReplayOne,
-    /// Repeated replay, many journals.
-    ReplayMany,
     /// Concurrent writes and replays.
     Mixed,
     /// Repeated replay, many journals that were written concurrently, one event at a time, as actors do.
@@ -66,8 +62,6 @@ pub enum Point {
     Consumed,
     /// 128 writers with 1,000 subscribers that match nothing, against the same writers alone.
     Watched,
-    /// Long: 128 concurrent writers append to random journals out of 100,000 for a minute.
-    Scattered,
     /// Long: 30,000 writes per second for ten minutes, each timed from its scheduled start.
     Steady,
     /// Long: 128 writers on a cluster with 20 million events, alternating with an empty cluster.
@@ -157,14 +151,14 @@ impl Point {
     /// Whether the point takes minutes and gigabytes. Such points run only when named.
     #[must_use]
     pub fn is_long(self) -> bool {
-        matches!(self, Self::Scattered | Self::Steady | Self::Growth | Self::Replace | Self::RecoveryAtScale)
+        matches!(self, Self::Steady | Self::Growth | Self::Replace | Self::RecoveryAtScale)
     }
 
     /// Whether the point needs its own cluster.
     pub(crate) fn needs_own_cluster(self) -> bool {
         self.is_long()
             || Self::HEADLINE.contains(&self)
-            || matches!(self, Self::Disk | Self::DiskSingles | Self::Restart | Self::CatchUp | Self::Consumed | Self::Watched)
+            || matches!(self, Self::DiskSingles | Self::Restart | Self::CatchUp | Self::Consumed | Self::Watched)
     }
 
     /// Whether only Cairn runs the point. The other systems do not report exactly when a node serves again, and would need hours
@@ -195,18 +189,15 @@ impl fmt::Display for Point {
         f.write_str(match self {
             Self::Idle => "idle",
             Self::Restart => "restart",
-            Self::Disk => "disk usage",
             Self::DiskSingles => "disk usage, single writes",
             Self::Highest => "highest sequence number, 128 clients",
             Self::ReplayOne => "replay, one long journal",
-            Self::ReplayMany => "replay, many journals",
             Self::ReplaySingles => "replay, many journals, single writes",
             Self::Mixed => "mixed: 128 writers, 16 readers",
             Self::Storm => "recovery storm, 128 writers",
             Self::CatchUp => "catch-up of a consumer group",
             Self::Consumed => "128 writers and a consumer group",
             Self::Watched => "128 writers and idle subscribers",
-            Self::Scattered => "writes scattered over many journals",
             Self::Steady => "steady writes",
             Self::Growth => "large cluster, 128 writers",
             Self::Replace => "node replacement, 128 writers",
@@ -240,11 +231,8 @@ pub struct Sizes {
     pub backlog_events: usize,
     /// Duration of the idle point, in seconds.
     pub idle_seconds: f64,
-    /// Number of journals in the scattered point and in [`Point::Actors100k`]. The other headline points have ten times and a
-    /// tenth as many.
+    /// Number of journals in [`Point::Actors100k`]. The other headline points have as many, ten times or a tenth as many.
     pub scattered_journals: usize,
-    /// Duration of the scattered point, in seconds.
-    pub scattered_seconds: f64,
     /// Write rate of the steady point.
     pub steady_events_per_second: u32,
     /// Duration of the steady point, in seconds.
@@ -267,7 +255,6 @@ impl Default for Sizes {
             backlog_events: 500_000,
             idle_seconds: 15.0,
             scattered_journals: 100_000,
-            scattered_seconds: 60.0,
             steady_events_per_second: 30_000,
             steady_seconds: 600.0,
             grown_events: 20_000_000,

@@ -14,7 +14,7 @@ const SIZE: (u32, u32) = (860, 420);
 /// Width reserved on the right for the legend.
 const LEGEND_WIDTH: i32 = 190;
 /// Colorblind-safe palette. Cairn gets the first color.
-const COLORS: [RGBColor; 9] = [
+const COLORS: [RGBColor; 7] = [
     RGBColor(213, 94, 0),
     RGBColor(0, 114, 178),
     RGBColor(0, 158, 115),
@@ -22,8 +22,6 @@ const COLORS: [RGBColor; 9] = [
     RGBColor(86, 180, 233),
     RGBColor(230, 159, 0),
     RGBColor(120, 120, 120),
-    RGBColor(160, 160, 160),
-    RGBColor(190, 190, 190),
 ];
 
 /// One series of a plot.
@@ -50,28 +48,28 @@ struct Plot {
 /// # Errors
 /// Fails if a plot cannot be drawn.
 pub fn draw(report: &Report, ours: &str) -> Result<Vec<(String, String)>> {
-    let over_writers = |measure: Measure, floors: bool| {
-        lines(report, |name, is_system| {
-            let points = Point::GROWING.iter().filter(|_| is_system || floors).filter_map(|point| {
+    let over_writers = |measure: Measure| {
+        lines(report, |name| {
+            let points = Point::GROWING.iter().filter_map(|point| {
                 let writers = point.append()?.writers as f64;
                 Some((writers, Comparison::of(report, *point, &measure, ours)?.figure(name)?.median?))
             });
             points.filter(|(_, figure)| *figure > 0.0).collect()
         })
     };
-    let growing = |name, title, y, measure, floors| Plot {
+    let growing = |name, title, y, measure| Plot {
         name,
         title,
         x: "writers",
         y,
         logarithmic_x: true,
         logarithmic_y: true,
-        lines: over_writers(measure, floors),
+        lines: over_writers(measure),
     };
     let plots = [
-        growing("throughput", "Appends of 256 B", "events/s", Measure::EVENTS, true),
-        growing("latency-p99", "Appends of 256 B, p99", "ms", Measure::P99, true),
-        growing("cpu", "Server CPU per 1,000 events", "s", Measure::SERVERS_PROCESSOR, false),
+        growing("throughput", "Appends of 256 B", "events/s", Measure::EVENTS),
+        growing("latency-p99", "Appends of 256 B, p99", "ms", Measure::P99),
+        growing("cpu", "Server CPU per 1,000 events", "s", Measure::SERVERS_PROCESSOR),
         Plot {
             name: "latency",
             title: "Appends of 256 B, 128 writers: latency distribution",
@@ -79,7 +77,7 @@ pub fn draw(report: &Report, ours: &str) -> Result<Vec<(String, String)>> {
             y: "% of appends",
             logarithmic_x: true,
             logarithmic_y: false,
-            lines: lines(report, |name, _| last(report, Point::Append128, name).map(distribution).unwrap_or_default()),
+            lines: lines(report, |name| last(report, Point::Append128, name).map(distribution).unwrap_or_default()),
         },
         Plot {
             name: "failover",
@@ -88,7 +86,7 @@ pub fn draw(report: &Report, ours: &str) -> Result<Vec<(String, String)>> {
             y: "acknowledgements per 50 ms",
             logarithmic_x: false,
             logarithmic_y: false,
-            lines: lines(report, |name, _| last(report, Point::Failover, name).map(timeline).unwrap_or_default()),
+            lines: lines(report, |name| last(report, Point::Failover, name).map(timeline).unwrap_or_default()),
         },
     ];
     let drawn = plots.into_iter().filter(|plot| !plot.lines.is_empty());
@@ -96,11 +94,11 @@ pub fn draw(report: &Report, ours: &str) -> Result<Vec<(String, String)>> {
 }
 
 /// One series per system that has data.
-fn lines(report: &Report, points: impl Fn(&str, bool) -> Vec<(f64, f64)>) -> Vec<Line> {
+fn lines(report: &Report, points: impl Fn(&str) -> Vec<(f64, f64)>) -> Vec<Line> {
     let all = report.contenders.iter().enumerate().map(|(index, contender)| Line {
         title: contender.title.clone(),
         color: COLORS[index % COLORS.len()],
-        points: points(&contender.name, contender.is_system),
+        points: points(&contender.name),
     });
     all.filter(|line| !line.points.is_empty()).collect()
 }

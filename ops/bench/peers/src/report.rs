@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use crate::failover::Failover;
 use crate::machine::Machine;
 use crate::plan::{Point, Sizes};
-use crate::store_counts::StoreCounts;
 
 /// Latency buckets per factor of ten.
 const BUCKETS_PER_DECADE: f64 = 8.0;
@@ -42,8 +41,6 @@ pub struct ContenderReport {
     pub name: String,
     /// Name in tables.
     pub title: String,
-    /// Whether it is a real system rather than a floor.
-    pub is_system: bool,
     /// The installed version.
     pub version: Option<String>,
     /// Why it was skipped.
@@ -85,10 +82,6 @@ pub struct Sample {
     pub baseline: Option<Flow>,
     /// Resource usage.
     pub usage: Option<Usage>,
-    /// CPU time of the busiest runtime thread, which is the leader's, in seconds.
-    pub runtime_thread_seconds: Option<f64>,
-    /// The work of Cairn's state stores.
-    pub store_counts: Option<StoreCounts>,
     /// Average cores used by other processes, including kernel threads that work for the benchmark.
     pub others_processors: Option<f64>,
     /// Without `usage`: disk space per event and node, excluding the WAL. With `usage`: bytes that all servers wrote to disk per
@@ -136,12 +129,12 @@ pub struct LatencyBucket {
 /// Resource usage of a point.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Usage {
-    /// Server CPU time in seconds. `None` if the servers run in the client's process.
-    pub servers_processor_seconds: Option<f64>,
-    /// Client CPU time in seconds, including any in-process servers.
+    /// Server CPU time in seconds.
+    pub servers_processor_seconds: f64,
+    /// Client CPU time in seconds.
     pub client_processor_seconds: f64,
     /// Server memory at the end of the point, in bytes.
-    pub servers_memory_bytes: Option<u64>,
+    pub servers_memory_bytes: u64,
 }
 
 impl LatencyBucket {

@@ -70,7 +70,6 @@ pub async fn run(contenders: &[Box<dyn Contender>], plan: &Plan, dir: &Path, obs
         reports.push(ContenderReport {
             name: contender.name().to_owned(),
             title: contender.title().to_owned(),
-            is_system: contender.is_system(),
             skipped: version.as_ref().err().map(ToString::to_string),
             version: version.ok(),
         });
@@ -202,7 +201,7 @@ impl Trial<'_> {
     }
 
     async fn measure(&self, system: &Arc<dyn System>, datasets: &Datasets, point: Point) -> Result<Sample> {
-        let (warm_up, duration, disk_events) = (self.plan.warm_up, self.plan.duration, self.plan.sizes.disk_events);
+        let (warm_up, duration) = (self.plan.warm_up, self.plan.duration);
         system.run_maintenance().await.context("tidy")?;
         if let Some(append) = point.append() {
             return self.measure_append(system, point, append).await;
@@ -222,7 +221,7 @@ impl Trial<'_> {
                 let meter = Meter::start(warm_up, duration);
                 measured(system, None, Some(&meter), dataset.replay_one(system, &meter)).await
             }
-            (Point::ReplayMany | Point::ReplaySingles, Some(dataset)) => self.measure_replays(system, dataset).await,
+            (Point::ReplaySingles, Some(dataset)) => self.measure_replays(system, dataset).await,
             (Point::Mixed, Some(dataset)) => {
                 let appenders = Appenders::new(system, &point.name(), Point::background()).await?;
                 let writes = Meter::start(warm_up, duration);
@@ -241,15 +240,11 @@ impl Trial<'_> {
                 measured(system, None, Some(&meter), work::read_highest(system, &point.name(), clients, &meter)).await
             }
             (Point::Idle, _) => self.measure_idle(system).await,
-            (Point::Disk, _) => self.measure_disk(system, work::append_events(system, &point.name(), disk_events)).await,
-            (Point::DiskSingles, _) => {
-                self.measure_disk(system, work::append_interleaved(system, &point.name(), disk_events)).await
-            }
+            (Point::DiskSingles, _) => self.measure_disk(system).await,
             (Point::Restart, _) => self.measure_restart(system).await,
             (Point::CatchUp, _) => consumers::catch_up(system, self.plan).await,
             (Point::Consumed, _) => consumers::append_consumed(system, self.plan).await,
             (Point::Watched, _) => consumers::append_watched(system, self.plan).await,
-            (Point::Scattered, _) => endurance::scattered(system, self.plan).await,
             (Point::Steady, _) => endurance::steady(system, self.plan).await,
             (Point::Growth, _) => self.measure_growth(system).await,
             (Point::Replace, _) => endurance::replace(system, self.plan).await,
@@ -309,11 +304,10 @@ impl Trial<'_> {
         all_running.and(sample)
     }
 
-    /// `fill` returns the number of events that it stored.
-    async fn measure_disk(&self, system: &Arc<dyn System>, fill: impl Future<Output = Result<u64>>) -> Result<Sample> {
+    async fn measure_disk(&self, system: &Arc<dyn System>) -> Result<Sample> {
         system.flush_and_reclaim().await.context("settle")?;
         let fill = async {
-            let events = fill.await?;
+            let events = work::append_interleaved(system, &Point::DiskSingles.name(), self.plan.sizes.disk_events).await?;
             system.flush_and_reclaim().await.context("settle").map(|()| events)
         };
         let bytes = disk_bytes_per_event(system, self.plan.quiet_period, fill).await?;

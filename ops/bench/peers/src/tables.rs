@@ -4,12 +4,11 @@
 
 use std::fmt::Write as _;
 
-use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 
 use crate::comparison::{Comparison, Figure, Measure};
 use crate::plan::{Point, Sizes};
-use crate::report::{ContenderReport, Report};
+use crate::report::Report;
 
 /// Placeholder for a missing result.
 const NO_RESULT: &str = "-";
@@ -23,7 +22,7 @@ struct Section {
 /// The table sections, in order.
 fn sections(sizes: &Sizes) -> Vec<Section> {
     let appends = [Point::Append1, Point::Append16, Point::Append128, Point::Append1024, Point::AppendBatch, Point::AppendLarge];
-    let reads = [Point::Highest, Point::ReplayOne, Point::ReplayMany, Point::ReplaySingles];
+    let reads = [Point::Highest, Point::ReplayOne, Point::ReplaySingles];
     let plain =
         |points: &[Point], measure: Measure| points.iter().map(|point| (point.to_string(), *point, measure)).collect::<Vec<_>>();
     let labeled = |points: &[Point], measure: Measure| {
@@ -42,11 +41,7 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
     ];
     let journals = |point: Point| number(point.actors(sizes).map_or(0.0, |actors| actors.journals as f64));
     let actors = |point: Point, what: &str| {
-        let mut rows = each(
-            point,
-            &[Measure::EVENTS, Measure::P99, Measure::SERVERS_MICROS, Measure::RUNTIME_MICROS, Measure::WRITTEN, Measure::MEMORY],
-        );
-        rows.extend(each(point, &Measure::STORE_COUNTS));
+        let mut rows = each(point, &[Measure::EVENTS, Measure::P99, Measure::SERVERS_MICROS, Measure::WRITTEN, Measure::MEMORY]);
         rows.push(("s until a node killed under this load serves".to_owned(), point, Measure::RESTART));
         Section { title: format!("{what} over {} journals, 128 in flight", journals(point)), rows }
     };
@@ -95,25 +90,11 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
         },
         Section {
             title: "Failover, 128 writers".to_owned(),
-            rows: vec![
-                ("longest wait of a writer, ms".to_owned(), Point::Failover, Measure::WAIT),
-                ("longest time without any acknowledgement, ms".to_owned(), Point::Failover, Measure::OUTAGE),
-            ],
+            rows: vec![("longest wait of a writer, ms".to_owned(), Point::Failover, Measure::WAIT)],
         },
         Section {
             title: "Restart after SIGKILL".to_owned(),
             rows: vec![("s until serving".to_owned(), Point::Restart, Measure::RESTART)],
-        },
-        Section {
-            title: format!(
-                "128 concurrent writers over {} journals, for {} s",
-                number(sizes.scattered_journals as f64),
-                sizes.scattered_seconds
-            ),
-            rows: each(
-                Point::Scattered,
-                &[Measure::EVENTS, Measure::P50, Measure::P99, Measure::SERVERS_PROCESSOR, Measure::MEMORY],
-            ),
         },
         Section {
             title: format!(
@@ -159,42 +140,34 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
         Section {
             title: "Disk and memory".to_owned(),
             rows: vec![
-                ("disk per 256 B event and node, excluding WAL, B".to_owned(), Point::Disk, Measure::DISK),
-                ("the same, single writes, B".to_owned(), Point::DiskSingles, Measure::DISK),
+                ("disk per 256 B event and node, excluding WAL, single writes, B".to_owned(), Point::DiskSingles, Measure::DISK),
                 ("server memory, 128 writers, MiB (PSS)".to_owned(), Point::Append128, Measure::MEMORY),
             ],
         },
-        Section { title: "Background load, cores".to_owned(), rows: plain(Point::value_variants(), Measure::OTHERS) },
     ]
 }
 
-/// A section's header and rows. Omits rows and floors without results.
+/// A section's header and rows. Omits rows without results, and skipped systems.
 fn section_cells(report: &Report, section: &Section, ours: &str) -> Option<(Vec<String>, Vec<Vec<String>>)> {
     let compared = section.rows.iter().filter_map(|(label, point, measure)| {
         let comparison = Comparison::of(report, *point, measure, ours)?;
-        comparison.figures.iter().any(|figure| figure.median.is_some()).then_some((label, measure, comparison))
+        comparison.figures.iter().any(|figure| figure.median.is_some()).then_some((label, comparison))
     });
     let compared: Vec<_> = compared.collect();
-    let has_figure = |participant: &&ContenderReport| {
-        let figures = compared.iter().filter_map(|(_, _, comparison)| comparison.figure(&participant.name));
-        participant.is_system && participant.skipped.is_none() || figures.into_iter().any(|figure| figure.median.is_some())
-    };
-    let participants: Vec<_> = report.contenders.iter().filter(has_figure).collect();
+    let participants: Vec<_> = report.contenders.iter().filter(|participant| participant.skipped.is_none()).collect();
     let header = std::iter::once(String::new()).chain(participants.iter().map(|participant| participant.title.clone())).collect();
-    let rows = compared.iter().map(|(label, measure, comparison)| {
-        let cells = participants.iter().map(|participant| match comparison.figure(&participant.name) {
-            Some(figure) if participant.is_system || figure.median.is_some() => cell(figure, measure),
-            _ => NO_RESULT.to_owned(),
-        });
+    let rows = compared.iter().map(|(label, comparison)| {
+        let cells = participants
+            .iter()
+            .map(|participant| comparison.figure(&participant.name).map_or_else(|| NO_RESULT.to_owned(), cell));
         std::iter::once((*label).clone()).chain(cells).collect()
     });
     (!compared.is_empty()).then(|| (header, rows.collect()))
 }
 
-fn cell(figure: &Figure, measure: &Measure) -> String {
+fn cell(figure: &Figure) -> String {
     let Some(median) = figure.median else { return figure.missing_reason.clone().unwrap_or_else(|| NO_RESULT.to_owned()) };
-    // A ratio of background loads would be meaningless.
-    match figure.ours_is_better.filter(|_| measure.title != Measure::OTHERS.title) {
+    match figure.ours_is_better {
         Some(times) => format!("{} ({}x)", number(median), number(times)),
         None => number(median),
     }

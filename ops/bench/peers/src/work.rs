@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::contender::{System, Tail, Writer};
 use crate::failover::Record;
 use crate::plan::{Append, Point, Sizes};
-use crate::shape::{Shape, hash_of};
+use crate::shape::Shape;
 
 /// Concurrency for creating writers and filling journals.
 const JOURNALS_IN_FLIGHT: usize = 16;
@@ -173,34 +173,14 @@ impl Appenders {
         })
         .await
     }
-
-    /// Appends with `append.writers` tasks until the meter ends. Each task owns a share of the journals and picks a random one
-    /// per write.
-    pub async fn append_scattered(self, append: Append, meter: &Meter) -> Result<()> {
-        let mut shares: Vec<Vec<RetryingWriter>> =
-            std::iter::repeat_with(Vec::new).take(append.writers.min(self.0.len())).collect();
-        for (writer, share) in self.0.into_iter().zip((0..shares.len()).cycle()) {
-            shares[share].push(writer);
-        }
-        each(shares, append, meter, |ordinal, mut share, payload, meter| async move {
-            for iteration in (0_u64..).take_while(|_| !meter.is_over()) {
-                let picked = hash_of((ordinal, iteration)) as usize % share.len();
-                let started = Instant::now();
-                share[picked].store(&payload, append.batch, Some(&meter)).await?;
-                meter.done(started, append.batch as u64);
-            }
-            Ok(())
-        })
-        .await
-    }
 }
 
 /// Runs one task per writer, passing it the writer's index.
-async fn each<W, Task>(
-    writers: Vec<W>,
+async fn each<Task>(
+    writers: Vec<RetryingWriter>,
     append: Append,
     meter: &Meter,
-    task: impl Fn(usize, W, Bytes, Meter) -> Task,
+    task: impl Fn(usize, RetryingWriter, Bytes, Meter) -> Task,
 ) -> Result<()>
 where
     Task: Future<Output = Result<()>> + Send + 'static,
@@ -210,11 +190,10 @@ where
     finish(tasks.collect()).await
 }
 
-/// Writes at least `events` events in batches to [`JOURNALS_IN_FLIGHT`] journals. Returns the number written.
-pub(crate) async fn append_events(system: &Arc<dyn System>, prefix: &str, events: usize) -> Result<u64> {
+/// Writes at least `events` events in batches to [`JOURNALS_IN_FLIGHT`] journals.
+pub(crate) async fn append_events(system: &Arc<dyn System>, prefix: &str, events: usize) -> Result<()> {
     let each = events.div_ceil(JOURNALS_IN_FLIGHT);
-    fill(system, (0..JOURNALS_IN_FLIGHT).map(|ordinal| (journal_name(prefix, ordinal), each)).collect()).await?;
-    Ok((each * JOURNALS_IN_FLIGHT) as u64)
+    fill(system, (0..JOURNALS_IN_FLIGHT).map(|ordinal| (journal_name(prefix, ordinal), each)).collect()).await
 }
 
 /// Writes at least `events` single events, interleaved over many journals. Returns the number written.
@@ -246,9 +225,7 @@ impl Datasets {
     /// The dataset that `point` replays, if any.
     pub async fn read_by(&self, point: Point, system: &Arc<dyn System>, sizes: Sizes) -> Result<Option<&Dataset>> {
         Ok(Some(match point {
-            Point::ReplayOne | Point::ReplayMany | Point::Mixed => {
-                self.of_batches.get_or_try_init(|| Dataset::fill(system, sizes)).await?
-            }
+            Point::ReplayOne | Point::Mixed => self.of_batches.get_or_try_init(|| Dataset::fill(system, sizes)).await?,
             Point::ReplaySingles | Point::Storm => {
                 self.of_single_writes.get_or_try_init(|| Dataset::fill_singly(system, sizes)).await?
             }

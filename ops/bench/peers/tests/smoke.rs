@@ -23,7 +23,6 @@ const SIZES: Sizes = Sizes {
     backlog_events: 320,
     idle_seconds: 0.3,
     scattered_journals: 300,
-    scattered_seconds: 0.3,
     steady_events_per_second: 200,
     steady_seconds: 0.5,
     grown_events: 320,
@@ -100,7 +99,7 @@ async fn check(name: SystemName) {
     let points: Vec<_> = Point::value_variants().iter().copied().filter(|point| *point != Point::Append1024).collect();
     let report = measure(name, &points, dir.path()).await;
     if let Some(reason) = &report.contenders[0].skipped {
-        let is_foreign = !matches!(name, SystemName::Cairn) && report.contenders[0].is_system;
+        let is_foreign = name != SystemName::Cairn;
         assert!(is_foreign || std::env::var_os("CI").is_none(), "only third-party servers may be missing: {reason}");
         return;
     }
@@ -122,7 +121,7 @@ async fn check(name: SystemName) {
         if let (Some(seconds), Some(writes)) = (sample.storm_seconds, &sample.writes) {
             assert_eq!(writes.events_per_second, writes.events as f64 / seconds, "only what is written during the storm counts");
         }
-        if matches!(point.point, Point::Disk | Point::DiskSingles) {
+        if point.point == Point::DiskSingles {
             let bytes = sample.disk_bytes_per_event.expect("measured");
             assert!((0.0..1_000_000.0).contains(&bytes), "{bytes} B an event");
         }
@@ -143,9 +142,6 @@ async fn check(name: SystemName) {
                 );
             }
         }
-        if point.point == Point::ActorsReal {
-            assert_eq!(sample.runtime_thread_seconds.is_some(), name == SystemName::Cairn);
-        }
         if point.point == Point::Restart || (point.point, name) == (Point::Actors100k, SystemName::Cairn) {
             assert!(sample.restart_seconds.is_some_and(|seconds| seconds > 0.0), "{sample:?}");
         }
@@ -161,8 +157,8 @@ async fn check(name: SystemName) {
         if point.point == Point::Replace {
             assert!(sample.filled_bytes_per_second.is_some_and(|bytes| bytes > 0.0), "{sample:?}");
         }
-        if let Some(usage) = sample.usage.filter(|_| report.contenders[0].is_system) {
-            assert!(usage.servers_memory_bytes.is_some_and(|bytes| bytes > 1_000_000), "{usage:?}");
+        if let Some(usage) = sample.usage {
+            assert!(usage.servers_memory_bytes > 1_000_000, "{usage:?}");
         }
     }
     assert!(done_at_all > 0, "no request completed");
@@ -187,9 +183,6 @@ check! {
     synced_jetstream_runs_every_point: JetstreamSynced,
     postgresql_runs_every_point: Postgresql,
     batched_postgresql_runs_every_point: PostgresqlGathered,
-    fsync_floor_runs_its_points: SyncFloor,
-    unary_echo_floor_runs_its_points: EchoUnary,
-    stream_echo_floor_runs_its_points: EchoStream,
 }
 
 #[tokio::test]
@@ -221,8 +214,12 @@ async fn two_configurations_are_compared_in_pairs() {
 #[tokio::test]
 async fn each_round_reports_all_rounds_so_far() {
     let _permit = CLUSTER_PERMITS.acquire().await;
+    if let Err(reason) = SystemName::Cairn.contender(None).version() {
+        assert!(std::env::var_os("CI").is_none(), "{reason}");
+        return println!("Cairn: skipped, {reason}");
+    }
     let observer = TestObserver::default();
-    measure_rounds(SystemName::EchoStream, &[Point::Append1], 2, dir().path(), &observer).await;
+    measure_rounds(SystemName::Cairn, &[Point::Append1], 2, dir().path(), &observer).await;
     let measured = |report: &Report| (report.rounds, report.points[0].contenders[0].rounds.iter().map(Option::is_some).collect());
     let reported: Vec<(usize, Vec<bool>)> = observer.rounds.into_inner().expect("not poisoned").iter().map(measured).collect();
     assert_eq!(reported, [(1, vec![true]), (2, vec![true, true])]);

@@ -27,7 +27,6 @@ use crate::contender::{Contender, GroupMember, Skipped, System, Tail, Writer};
 use crate::plan::Point;
 use crate::process::{POLL_INTERVAL, Server, check_all_running, restart_all, stop_all, until_ready, version_of};
 use crate::shape::{self, Shape};
-use crate::store_counts::StoreCounts;
 
 /// Environment variables with this prefix would override the nodes' settings.
 const VARIABLE_PREFIX: &str = "CAIRN_";
@@ -111,7 +110,6 @@ impl Contender for Cairn {
         let mut cluster = Cluster {
             servers: nodes.iter().map(|node| launcher.start(node, &nodes)).collect::<Result<_>>()?,
             data_dirs: nodes.iter().map(|node| launcher.data_dir(node)).collect(),
-            http_addresses: nodes.iter().map(|node| node.http.clone()).collect(),
             addresses: nodes.into_iter().map(|node| node.client).collect(),
             launcher,
             replacement: OnceLock::new(),
@@ -197,7 +195,6 @@ struct Cluster {
     replacement: OnceLock<Server>,
     data_dirs: Vec<PathBuf>,
     addresses: Vec<String>,
-    http_addresses: Vec<String>,
     client: Option<cairn_client::Cairn>,
 }
 
@@ -242,14 +239,6 @@ async fn count(mut events: cairn_client::Replay) -> Result<u64> {
 impl System for Cluster {
     fn servers(&self) -> &[Server] {
         &self.servers
-    }
-
-    fn has_runtime_thread(&self) -> bool {
-        true
-    }
-
-    async fn store_counts(&self) -> Result<StoreCounts> {
-        StoreCounts::read(&self.http_addresses).await
     }
 
     fn data_dirs(&self) -> Vec<PathBuf> {

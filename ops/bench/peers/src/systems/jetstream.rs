@@ -123,8 +123,6 @@ impl Contender for Jetstream {
             _ if point.is_cairn_only() || point.is_for_closest_peer() => Some(NOT_MEASURED),
             _ if self.sync == Sync::Periodic || point.append().is_some() => None,
             Point::Mixed | Point::Storm | Point::Failover | Point::Actors100k | Point::Actors1m => None,
-            // Writing to each journal once would take minutes.
-            Point::Scattered => Some(NOT_MEASURED),
             _ => Some("as unsynced"),
         }
     }

@@ -3,11 +3,9 @@
 //! Each module header describes the driver's guarantees. `ops/docs/performance.md` compares them.
 
 mod cairn;
-mod echo;
 mod etcd;
 mod jetstream;
 mod postgresql;
-mod sync_floor;
 
 use std::path::PathBuf;
 
@@ -31,12 +29,6 @@ pub enum SystemName {
     Postgresql,
     /// PostgreSQL with the events of many writers batched into one statement.
     PostgresqlGathered,
-    /// Floor: fsync of two out of three files.
-    SyncFloor,
-    /// Floor: gRPC echo with unary calls.
-    EchoUnary,
-    /// Floor: gRPC echo over one stream.
-    EchoStream,
 }
 
 /// The name of the system that the others are compared with.
@@ -68,15 +60,9 @@ impl SystemName {
             Self::JetstreamSynced => Box::new(jetstream::Jetstream::find(jetstream::Sync::BeforeAck)),
             Self::Postgresql => Box::new(postgresql::Postgresql::find(postgresql::Statements::OnePerWrite)),
             Self::PostgresqlGathered => Box::new(postgresql::Postgresql::find(postgresql::Statements::Batched)),
-            Self::SyncFloor => Box::new(sync_floor::SyncFloor),
-            Self::EchoUnary => Box::new(echo::Echo::Unary),
-            Self::EchoStream => Box::new(echo::Echo::Stream),
         }
     }
 }
-
-/// The reason shown when a floor skips a point.
-const FLOOR_REASON: &str = "a floor";
 
 #[cfg(test)]
 mod tests {
@@ -93,13 +79,9 @@ mod tests {
     }
 
     #[test]
-    fn cairn_runs_every_point_and_floors_only_append() {
+    fn cairn_runs_every_point() {
         for point in Point::value_variants() {
             assert_eq!(SystemName::Cairn.contender(None).skip_reason(*point), None);
-            let is_single = Point::GROWING.contains(point) || *point == Point::AppendLarge;
-            assert_eq!(SystemName::EchoStream.contender(None).skip_reason(*point).is_none(), is_single);
-            let is_synced = is_single || matches!(point, Point::AppendBatch | Point::Steady);
-            assert_eq!(SystemName::SyncFloor.contender(None).skip_reason(*point).is_none(), is_synced);
         }
     }
 }

@@ -135,7 +135,7 @@ impl Contender for Postgresql {
                 (self.statements == Statements::OnePerWrite).then_some("as batched")
             }
             Point::ActorsReal => (self.statements == Statements::OnePerWrite).then_some(NOT_MEASURED),
-            Point::Mixed | Point::Storm | Point::Scattered | Point::Actors100k | Point::Actors1m => None,
+            Point::Mixed | Point::Storm | Point::Actors100k | Point::Actors1m => None,
             _ if self.statements == Statements::OnePerWrite => None,
             _ => point.append().is_none_or(|append| append.batch > 1).then_some("as PostgreSQL"),
         }
