@@ -4,7 +4,6 @@ pub(crate) mod audit;
 pub(crate) mod components;
 pub(crate) mod coordinators;
 pub(crate) mod dispatch;
-pub(crate) mod journal_pages;
 pub(crate) mod log_holds;
 pub(crate) mod purge;
 mod shard;

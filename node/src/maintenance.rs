@@ -5,6 +5,7 @@
 //! not depend on the number of journals.
 
 pub(crate) mod delete;
+mod journal_pages;
 pub(crate) mod prune;
 pub(crate) mod purge;
 pub(crate) mod remains;

@@ -4,10 +4,10 @@ use cairn_api::v1::purge_response::{DeletedEvents, ErrorText, SkippedEvent};
 use cairn_api::v1::{Failure, PurgeResponse};
 use cairn_machine::{JournalSummary, SequenceNumber};
 
+use super::journal_pages::JournalPages;
 use crate::access::Visible;
 use crate::consume::error_texts;
 use crate::core::Core;
-use crate::core::journal_pages::JournalPages;
 
 /// How many of each kind a response names.
 const NAMED_MAX: usize = 20;

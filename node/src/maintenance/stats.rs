@@ -5,10 +5,10 @@ use cairn_api::v1::{self, Failure};
 use cairn_machine::{JournalSummary, PersistenceId, ReplaySink, SequenceNumber, StoredEvent, StoredWrite};
 use futures::{StreamExt, TryStreamExt};
 
+use super::journal_pages::JournalPages;
 use super::usage::{ByName, Usage};
 use super::{Progress, stored_events};
 use crate::access::Visible;
-use crate::core::journal_pages::JournalPages;
 use crate::core::{Core, Shard};
 
 /// Enough to fill the store's batches of small reads.

@@ -6,15 +6,15 @@ use cairn_api::v1::Failure;
 use cairn_machine::{JournalSummary, PersistenceId};
 use tokio::time::Instant;
 
-use super::{Core, Shard};
 use crate::access::Visible;
+use crate::core::{Core, Shard};
 
 const PAGE_JOURNALS: usize = 1_000;
 /// A scan takes long anyway, so it waits for its turn among the listings instead of failing.
 const LISTING_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// The visible journals of this node's replicas, shard by shard.
-pub(crate) struct JournalPages<'a> {
+pub(super) struct JournalPages<'a> {
     core: &'a Core,
     visible: &'a Visible,
     shard: usize,
@@ -22,11 +22,11 @@ pub(crate) struct JournalPages<'a> {
 }
 
 impl<'a> JournalPages<'a> {
-    pub(crate) fn new(core: &'a Core, visible: &'a Visible) -> Self {
+    pub(super) fn new(core: &'a Core, visible: &'a Visible) -> Self {
         Self { core, visible, shard: 0, after: None }
     }
 
-    pub(crate) async fn next_page(&mut self) -> Result<Option<(&'a Shard, Vec<JournalSummary>)>, Failure> {
+    pub(super) async fn next_page(&mut self) -> Result<Option<(&'a Shard, Vec<JournalSummary>)>, Failure> {
         let Some(shard) = self.core.shards.get(self.shard) else { return Ok(None) };
         let _permit = self.core.limits.read_budgets.listing_permit(Instant::now() + LISTING_WAIT_MAX).await?;
         let page = shard.store().list_journals_within(self.visible.prefixes(), self.after.as_ref(), PAGE_JOURNALS).await;
