@@ -158,8 +158,14 @@ impl TryFrom<v1::ReplayRequest> for Replay {
     type Error = Invalid;
 
     fn try_from(wire: v1::ReplayRequest) -> Result<Self, Invalid> {
+        let persistence_id = persistence_id(wire.persistence_id)?;
+        // An unset `to` or `max` looks like the 0 that clients send on purpose, but every client sets `from`.
+        if (wire.from, wire.to, wire.max) == (0, 0, 0) {
+            let reason = "`from`, `to` and `max` are all unset, which selects no events; set them, or call Streams.Read";
+            return Err(Invalid::Field { field: "to", reason });
+        }
         Ok(Self {
-            persistence_id: persistence_id(wire.persistence_id)?,
+            persistence_id,
             from: sequence_number("from", wire.from)?.max(SequenceNumber(1)),
             to: sequence_number("to", wire.to)?,
             max: unsigned("max", wire.max)?,

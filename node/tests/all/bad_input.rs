@@ -56,6 +56,7 @@ async fn out_of_range_numbers_are_rejected() {
         v1::ReplayRequest { from: -1, ..replay.clone() },
         v1::ReplayRequest { to: -1, ..replay.clone() },
         v1::ReplayRequest { max: -1, ..replay.clone() },
+        v1::ReplayRequest { from: 0, to: 0, max: 0, ..replay.clone() },
         v1::ReplayRequest { to: i64::MIN, ..replay.clone() },
         v1::ReplayRequest { persistence_id: String::new(), ..replay },
     ] {

@@ -232,6 +232,7 @@ async fn deleted_events_are_hidden_unless_requested_and_removed_events_are_gone(
     assert_eq!(numbers(all.clone()).await, (4..=10).map(|number| (number, number <= 6)).collect::<Vec<_>>());
     // Edge cases: `max` of 0, an empty range, and `from` of 0.
     assert_eq!(numbers(v1::ReplayRequest { max: 0, ..all.clone() }).await, vec![]);
+    assert_eq!(numbers(v1::ReplayRequest { to: 0, max: 0, ..all.clone() }).await, vec![]);
     assert_eq!(numbers(v1::ReplayRequest { from: 9, to: 8, ..all.clone() }).await, vec![]);
     assert_eq!(numbers(v1::ReplayRequest { from: 0, max: 2, ..all.clone() }).await, vec![(4, true), (5, true)]);
     assert_eq!(numbers(v1::ReplayRequest { from: 8, to: 9, ..all }).await, vec![(8, false), (9, false)]);

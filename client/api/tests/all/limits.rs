@@ -179,6 +179,8 @@ fn sequence_numbers_must_increase_and_be_non_negative() {
     };
     assert!(replay(-1, 5, 5).is_err() && replay(1, -1, 5).is_err() && replay(1, 5, -1).is_err());
     assert_eq!(replay(0, i64::MAX, 5).unwrap(), replay(1, i64::MAX, 5).unwrap(), "0 is the same as 1");
+    assert!(matches!(replay(0, 0, 0), Err(Invalid::Field { field: "to", .. })), "the request has no range");
+    assert!(replay(1, 0, 0).is_ok() && replay(0, 0, 5).is_ok() && replay(0, 5, 0).is_ok(), "0 is an ordinary bound");
 }
 
 #[test]
