@@ -18,7 +18,7 @@ use crate::access::{Access, Caller, Visible};
 use crate::core::{Core, Shard};
 use crate::error::rpc_error;
 use crate::limits::memory::Account;
-use crate::read::replay::{PAGE_BYTES_TARGET, PAGE_EVENTS_MAX};
+use crate::read::journal_reader::{PAGE_BYTES_TARGET, PAGE_EVENTS_MAX};
 use crate::read::stream::PAGE_MEMORY_BYTES;
 use crate::read::{journals, range, snapshots};
 

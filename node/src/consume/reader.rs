@@ -10,7 +10,7 @@ use cairn_storage::store::{PositionedEvents, PositionsPage, PositionsRead, Repla
 use super::buffer::{Event, Size};
 use crate::core::{Core, Shard};
 use crate::error::rpc_error;
-use crate::read::follow::{SHARD_PAGE_BYTES_TARGET, SHARD_PAGE_EVENTS_MAX};
+use crate::read::shard_reader::{SHARD_PAGE_BYTES_TARGET, SHARD_PAGE_EVENTS_MAX};
 
 pub(super) const PAGE: Size = Size { events: SHARD_PAGE_EVENTS_MAX, bytes: SHARD_PAGE_BYTES_TARGET };
 /// A count keeps no events, so its pages can be larger.

@@ -15,27 +15,19 @@ use std::time::Duration;
 
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_api::{Follow, FollowShard};
-use cairn_machine::{PersistenceId, Position, SequenceNumber, Skipped};
+use cairn_machine::{Position, SequenceNumber};
 use cairn_raft::ReadError;
 use cairn_storage::StoreError;
-use cairn_storage::store::{EventFilter, PositionsPage, PositionsRead, Replay as PageRead};
+use cairn_storage::store::{EventFilter, PositionsRead};
 use tokio::time::Instant;
 
-use super::replay::{PAGE_BYTES_TARGET, PAGE_EVENTS_MAX};
-use super::stream::{End, Outlet, PAGE_MEMORY_BYTES, ResponseStream, Sink, produce};
+use super::journal_reader::{JournalReader, Rest};
+use super::shard_reader::{ShardReader, pause};
+use super::stream::{End, ResponseStream, Sink, produce};
 use crate::access::Visible;
 use crate::core::{Core, Shard};
 use crate::error::rpc_error;
 
-/// Event and byte limits of a shard page. They are larger than a replay's, because each page looks up its journals' heads again
-/// and may read shard or tag rows that do not fit.
-pub(crate) const SHARD_PAGE_EVENTS_MAX: usize = 2_048;
-pub(crate) const SHARD_PAGE_BYTES_TARGET: usize = 512 * 1024;
-/// Pause after a shard poll that matched nothing. A watch does not know times or separate grants, so it may wake a subscriber at
-/// every commit.
-pub(crate) const EMPTY_POLL_PAUSE: Duration = Duration::from_millis(20);
-/// Pause after a poll that sent events. Otherwise every entry of a busy shard would be one message per subscriber.
-pub(crate) const POLL_PAUSE: Duration = Duration::from_millis(1);
 /// Interval between progress messages while idle.
 const PROGRESS_INTERVAL: Duration = cairn_api::FOLLOW_PROGRESS_INTERVAL;
 
@@ -49,23 +41,27 @@ pub(crate) async fn open(
     let permit = core.follow_permit(&shard)?;
     shard.barrier(deadline).await?;
     let shared = Arc::clone(core);
-    Ok(produce(core, permit, move |sink| async move {
-        let stopping = shared.stopping.clone();
-        tokio::select! {
-            biased;
-            () = stopping.cancelled() => Ok(()),
-            outcome = journal(&shared, &shard, follow, &sink) => outcome,
-        }
+    Ok(produce(core, permit, move |mut sink| async move {
+        until_shutdown(&shared, journal(&shared, &shard, follow, &mut sink)).await
     }))
 }
 
-async fn journal(core: &Core, shard: &Shard, follow: Follow, sink: &Sink<v1::FollowResponse>) -> Result<(), End> {
+async fn until_shutdown(core: &Core, subscription: impl Future<Output = Result<(), End>>) -> Result<(), End> {
+    tokio::select! {
+        biased;
+        () = core.stopping.cancelled() => Ok(()),
+        outcome = subscription => outcome,
+    }
+}
+
+async fn journal(core: &Core, shard: &Shard, follow: Follow, sink: &mut Sink<v1::FollowResponse>) -> Result<(), End> {
     let failed = |error| rpc_error::from_store_error(&error);
     let mut subscription = shard.store().subscribe(&follow.persistence_id).await.map_err(failed)?;
+    let mut journal = JournalReader::tailing(core, shard, &follow.persistence_id);
     let mut followed_to = SequenceNumber(follow.from.0 - 1);
     let mut due = Due::Now;
     loop {
-        let reached = journal_pages(core, shard, &follow.persistence_id, followed_to, sink).await?;
+        let reached = catch_up(&mut journal, followed_to, sink).await?;
         if reached > followed_to {
             followed_to = reached;
             due = Due::next(core);
@@ -126,49 +122,26 @@ pub(crate) fn next_progress(started: Instant, now: Instant) -> Instant {
 }
 
 /// Sends the stored events after `followed_to`, and returns the sequence number reached.
-async fn journal_pages(
-    core: &Core,
-    shard: &Shard,
-    persistence_id: &PersistenceId,
+async fn catch_up(
+    journal: &mut JournalReader<'_>,
     mut followed_to: SequenceNumber,
-    sink: &Sink<v1::FollowResponse>,
+    sink: &mut Sink<v1::FollowResponse>,
 ) -> Result<SequenceNumber, End> {
-    let mut continues_write = false;
-    loop {
-        core.limits.read_budgets.follows.wait().await;
-        let _memory = sink.reserve(PAGE_MEMORY_BYTES).await?;
-        let bytes_max = sink.page_bytes(PAGE_BYTES_TARGET);
-        let read = PageRead {
-            from: SequenceNumber(followed_to.0 + 1),
-            to: SequenceNumber::MAX,
-            events_max: PAGE_EVENTS_MAX,
-            bytes_max,
-            include_deleted: false,
-            skipped: Skipped::Omitted,
-            continues_write,
-            // Each page reads the current state, so events deleted ahead of the subscriber are skipped without an error.
-            captured: None,
-        };
-        let page = shard.store().read_events(persistence_id, read).await.map_err(|error| rpc_error::from_store_error(&error))?;
-        continues_write = page.cut_at.is_some();
-        let reached = match page.next {
-            Some(next) => SequenceNumber(next.0 - 1),
-            // A subscriber that starts above the highest sequence number must not move back.
-            None => page.watermarks.highest.max(followed_to),
-        };
-        if !page.events.is_empty() || reached > followed_to {
+    let mut rest =
+        Rest { min: SequenceNumber(followed_to.0 + 1), max: SequenceNumber::MAX, backward: false, events_max: u64::MAX };
+    while !rest.is_empty() {
+        let events = journal.page(&mut rest, sink).await?;
+        // A subscriber that starts above the highest sequence number must not move back.
+        let reached = if rest.is_empty() { journal.state.highest.max(followed_to) } else { SequenceNumber(rest.min.0 - 1) };
+        if !events.is_empty() || reached > followed_to {
             followed_to = reached;
-            core.metrics.replayed_events.inc_by(page.events.len() as u64);
-            let write_goes_on_at = page.cut_at.map(Position::to_wire);
-            let events = page.events.into_iter().map(Into::into).collect();
+            let (count, write_goes_on_at) = (events.len(), journal.cut_at.map(Position::to_wire));
+            let events = events.into_iter().map(Into::into).collect();
             let message = v1::FollowResponse { events, followed_to: followed_to.to_wire(), write_goes_on_at };
-            core.limits.read_budgets.follows.count(&message, message.events.len());
-            sink.send(message).await?;
-        }
-        if page.next.is_none() {
-            return Ok(followed_to);
+            journal.send(message, count, sink).await?;
         }
     }
+    Ok(followed_to)
 }
 
 /// Opens a shard subscription.
@@ -184,14 +157,9 @@ pub(crate) async fn open_shard(
     let end = follow.end(shard.newest_position())?;
     let shared = Arc::clone(core);
     Ok(produce(core, permit, move |sink| async move {
-        let stopping = shared.stopping.clone();
         let due = Due::Now;
         let mut cursor = Cursor { core: &shared, shard: &shard, follow: &follow, visible, end, followed_to: follow.after, due };
-        tokio::select! {
-            biased;
-            () = stopping.cancelled() => Ok(()),
-            outcome = cursor.run(&sink) => outcome,
-        }
+        until_shutdown(&shared, cursor.run(&sink)).await
     }))
 }
 
@@ -212,11 +180,8 @@ struct Cursor<'a> {
 
 impl Cursor<'_> {
     async fn run(&mut self, sink: &Sink<v1::FollowShardResponse>) -> Result<(), End> {
-        let (prefix, mut filter) = (self.visible.common_prefix().to_owned(), EventFilter::default());
-        if !self.follow.beginnings {
-            filter = EventFilter { tag: self.follow.tag.clone(), slices: self.follow.slices, ..filter };
-        }
-        let mut watch = self.shard.store().watch(EventFilter { prefix, ..filter });
+        let (tag, prefix) = (self.follow.tag.clone(), self.visible.common_prefix().to_owned());
+        let mut watch = self.shard.store().watch(EventFilter { tag, prefix, slices: self.follow.slices });
         loop {
             self.pages(sink).await?;
             if let Some(end) = self.end {
@@ -248,17 +213,10 @@ impl Cursor<'_> {
             if self.followed_to >= target {
                 return Ok(());
             }
-            self.core.limits.read_budgets.follows.wait().await;
-            let memory = sink.reserve_shard_page(self.shard.newest_position().0.saturating_sub(self.followed_to.0)).await?;
-            let bytes_max = sink.page_bytes(SHARD_PAGE_BYTES_TARGET);
-            let (content, next, is_at_end) = self.page(bytes_max, continues_write).await?;
+            let (content, next, is_at_end) = self.page(continues_write, sink).await?;
             continues_write = content.write_goes_on_at.is_some();
-            drop(memory);
             let is_empty_page = content.events.is_empty() && content.beginnings.is_empty();
             let reached = Position(next.0.saturating_sub(1));
-            // Charges for filtered events too, because they may have been scanned.
-            let passed = reached.0.saturating_sub(self.followed_to.0).min(SHARD_PAGE_EVENTS_MAX as u64);
-            self.core.limits.read_budgets.follows.count(&content, passed as usize);
             self.followed_to = self.end.map_or(reached, |end| reached.min(end)).max(self.followed_to);
             self.core.metrics.replayed_events.inc_by(content.events.len() as u64);
             if !is_empty_page || self.due.is_now() {
@@ -269,7 +227,7 @@ impl Cursor<'_> {
             }
             if is_at_end {
                 if self.end.is_none() {
-                    tokio::time::sleep(if is_empty_page { EMPTY_POLL_PAUSE } else { POLL_PAUSE }).await;
+                    pause(!is_empty_page).await;
                 }
                 return Ok(());
             }
@@ -277,38 +235,20 @@ impl Cursor<'_> {
     }
 
     /// Returns the page after the cursor, the next position, and whether the end was reached.
-    async fn page(&self, bytes_max: usize, continues_write: bool) -> Result<(ShardPage, Position, bool), Failure> {
-        let failed = |error| self.visible.failure(&error);
-        let (store, from) = (self.shard.store(), Position(self.followed_to.0 + 1));
-        let to = self.end.unwrap_or(PositionsRead::ALL.to);
-        if self.follow.beginnings {
-            let page = store.read_beginnings(from, SHARD_PAGE_EVENTS_MAX, bytes_max).await.map_err(failed)?;
-            let beginnings =
-                page.beginnings.into_iter().filter(|first| first.position <= to && self.visible.contains(&first.persistence_id));
-            let beginnings = beginnings.map(Into::into).collect();
-            return Ok((ShardPage { beginnings, ..ShardPage::default() }, page.next, page.is_at_end));
-        }
-        let (tag, slices) = (self.follow.tag.as_deref(), self.follow.slices);
-        let read = PositionsRead {
-            from,
-            to,
-            events_max: SHARD_PAGE_EVENTS_MAX,
-            bytes_max,
-            slices,
-            continues_write,
-            ..PositionsRead::ALL
-        };
-        let page = if self.visible.is_restricted() {
-            let page = store.read_matching(tag, self.visible.common_prefix(), read).await.map_err(failed)?;
-            let PositionsPage { events: found, next, is_at_end, is_cut } = self.visible.filter(page);
-            let mut events = v1::EncodedShardEvents::default();
-            events.extend(found.iter().map(|found| (&found.persistence_id, &found.event)));
-            PositionsPage { events, next, is_at_end, is_cut }
+    async fn page(&self, continues_write: bool, sink: &Sink<ShardPage>) -> Result<(ShardPage, Position, bool), End> {
+        let (from, to) = (Position(self.followed_to.0 + 1), self.end.unwrap_or(PositionsRead::ALL.to));
+        let wanted = PositionsRead { from, to, slices: self.follow.slices, continues_write, ..PositionsRead::ALL };
+        let reader = ShardReader::admit(self.core, self.shard, &self.visible, wanted, sink).await?;
+        let (content, next, is_at_end) = if self.follow.beginnings {
+            let page = reader.beginnings().await?;
+            (ShardPage { beginnings: page.events, ..ShardPage::default() }, page.next, page.is_at_end)
         } else {
-            store.read_positions_into::<v1::EncodedShardEvents>(tag, read).await.map_err(failed)?
+            let page = reader.encoded_events(self.follow.tag.as_deref()).await?;
+            let write_goes_on_at = page.is_cut.then(|| page.next.to_wire());
+            (ShardPage { write_goes_on_at, ..page.events.into() }, page.next, page.is_at_end)
         };
-        let write_goes_on_at = page.is_cut.then(|| page.next.to_wire());
-        Ok((ShardPage { write_goes_on_at, ..page.events.into() }, page.next, page.is_at_end))
+        reader.finish(&content, next);
+        Ok((content, next, is_at_end))
     }
 
     fn response(&self, content: ShardPage) -> v1::FollowShardResponse {

@@ -19,6 +19,7 @@ use cairn_machine::{Head, PersistenceId, SequenceNumber};
 use cairn_storage::store::Watermarks;
 use tokio::time::{Instant, timeout};
 
+use super::journal_reader::PAGE_EVENTS_MAX;
 use super::stream::{End, Outlet};
 use super::{recover, replay};
 use crate::core::{Awaits, Core, Shard};
@@ -77,7 +78,7 @@ impl InlineRead {
         let mut outlet = Inline { response: &mut response, account };
         let sending = async {
             match self {
-                Self::Replay(replay) => replay::events(core, shard, replay.into(), &mut outlet, |events| events).await,
+                Self::Replay(replay) => replay::send(core, shard, &replay, None, &mut outlet, |events| events).await,
                 Self::Recover(recover) => recover::send(core, shard, recover, claimed, &mut outlet).await,
             }
         };
@@ -112,7 +113,7 @@ impl InlineRead {
             }
         };
         let events_max = to.min(head.highest).0.saturating_sub(after.0).min(max);
-        (events_max <= replay::PAGE_EVENTS_MAX as u64).then_some(head)
+        (events_max <= PAGE_EVENTS_MAX as u64).then_some(head)
     }
 }
 

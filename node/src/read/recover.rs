@@ -5,15 +5,14 @@
 
 use std::sync::Arc;
 
-use cairn_api::SnapshotInfo;
 use cairn_api::v1::{self, Failure, Reason, recover_response};
+use cairn_api::{Freshness, Replay, SnapshotInfo};
 use cairn_machine::{Claim, Command, Head, PersistenceId, SequenceNumber, Skipped, SnapshotRecord, WriterId};
 use cairn_storage::store::Watermarks;
 use tokio::time::Instant;
 
-use super::replay::{self, Range};
-use super::snapshots;
 use super::stream::{End, Outlet, ResponseStream, produce};
+use super::{replay, snapshots};
 use crate::core::{Core, Shard};
 use crate::error::rpc_error::{self, RETRY_SOON};
 use crate::write::forwarding::Routing;
@@ -69,17 +68,9 @@ pub(crate) async fn send(
         send_snapshot(shard, &recover.persistence_id, record, outlet).await?;
     }
     let cairn_api::Recover { persistence_id, to, max, whole_writes, .. } = recover;
-    let range = Range {
-        persistence_id,
-        from,
-        to,
-        max,
-        include_deleted: false,
-        skipped: Skipped::Omitted,
-        whole_writes,
-        state: Some(state),
-    };
-    replay::events(core, shard, range, outlet, |events| response(Kind::Events(events))).await
+    let (skipped, freshness) = (Skipped::Omitted, Freshness::Local);
+    let replay = Replay { persistence_id, from, to, max, include_deleted: false, skipped, freshness, whole_writes };
+    replay::send(core, shard, &replay, Some(state), outlet, |events| response(Kind::Events(events))).await
 }
 
 /// Claims the journal for a writer. A retry by the same writer gets the original response, or learns that it was superseded.

@@ -18,10 +18,9 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::follow::{
-    Due, EMPTY_POLL_PAUSE, POLL_PAUSE, SHARD_PAGE_BYTES_TARGET, SHARD_PAGE_EVENTS_MAX, confirm_leader_contact, next_progress,
-};
-use super::stream::{End, Outlet, ResponseStream, Sink, produce};
+use super::follow::{Due, confirm_leader_contact, next_progress};
+use super::shard_reader::{ShardReader, pause};
+use super::stream::{End, ResponseStream, Sink, produce};
 use crate::access::Visible;
 use crate::core::{Core, Shard};
 use crate::error::rpc_error;
@@ -146,7 +145,7 @@ impl Subscriber<'_> {
             if round.is_behind {
                 continue;
             }
-            tokio::time::sleep(if round.has_events { POLL_PAUSE } else { EMPTY_POLL_PAUSE }).await;
+            pause(round.has_events).await;
             self.wait_for_match(progress_due).await?;
         }
     }
@@ -206,27 +205,21 @@ impl Subscriber<'_> {
 
     /// Reads the page after the cursor, and advances the cursor.
     async fn page(&mut self, shard: &Shard, round: &mut Round, continues_write: bool) -> Result<v1::SubscribeResponse, End> {
-        let budget = &self.core.limits.read_budgets.follows;
-        budget.wait().await;
-        let (position, opened_at) = (self.cursor.position(), self.cursor.opened_at());
-        let _memory = self.sink.reserve_shard_page(shard.newest_position().0.saturating_sub(position.0)).await?;
-        let bytes_max = self.sink.page_bytes(SHARD_PAGE_BYTES_TARGET);
-        // The store does not count what a message adds to each event. That gets the same limit again.
-        let added_bytes = size_of::<v1::SubscribedEvent>() + self.cursor.offset().encoded_len();
+        let opened_at = self.cursor.opened_at();
         let Subscribe { current, tag, slices, times, include_deleted, skipped, .. } = &self.subscribe;
-        let read = PositionsRead {
-            from: Position(position.0 + 1),
+        let wanted = PositionsRead {
+            from: Position(self.cursor.position().0 + 1),
             to: if *current { opened_at } else { PositionsRead::ALL.to },
-            events_max: (bytes_max / added_bytes).clamp(1, SHARD_PAGE_EVENTS_MAX),
-            bytes_max,
             include_deleted: *include_deleted,
             skipped: *skipped,
             times: *times,
             slices: *slices,
             continues_write,
+            ..PositionsRead::ALL
         };
-        let page = shard.store().read_matching(tag.as_deref(), self.visible.common_prefix(), read).await;
-        let page = self.visible.filter(page.map_err(|error| self.visible.failure(&error))?);
+        let mut reader = ShardReader::admit(self.core, shard, &self.visible, wanted, self.sink).await?;
+        reader.add_to_each_event(size_of::<v1::SubscribedEvent>() + self.cursor.offset().encoded_len());
+        let page = reader.events(tag.as_deref()).await?;
         let reached = Position(page.next.0 - 1);
         if page.is_at_end && reached < opened_at {
             return Err(rpc_error::from_store_error(&StoreError::Replaced).into());
@@ -234,8 +227,7 @@ impl Subscriber<'_> {
         round.is_behind |= !page.is_at_end;
         let events = page.events.into_iter().map(|found| (found.persistence_id, found.event)).collect();
         let message = self.cursor.advance(events, reached, page.is_cut);
-        // Charges for filtered events too, because they may have been scanned.
-        budget.count(&message, (reached.0 - position.0).min(SHARD_PAGE_EVENTS_MAX as u64) as usize);
+        reader.finish(&message, page.next);
         Ok(message)
     }
 

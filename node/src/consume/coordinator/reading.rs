@@ -21,7 +21,7 @@ use crate::consume::reader::{Count, PAGE, Page, Reader};
 use crate::error::rpc_error;
 use crate::limits::group_memory::Share;
 use crate::network::proto::StoredGroup;
-use crate::read::follow::EMPTY_POLL_PAUSE;
+use crate::read::shard_reader::EMPTY_POLL_PAUSE;
 use recheck::{Recheck, Rechecked};
 
 /// The pause after reaching a shard's end. It lets batches fill up, which saves more than it delays.

@@ -135,19 +135,7 @@ impl ShardStore {
         Ok(PositionsPage { events, next, is_at_end, is_cut })
     }
 
-    /// Reads one page of all events, or of those with `tag`. Each event is passed to the sink on the thread that read it.
-    ///
-    /// # Errors
-    /// As for [`ShardStore::read_positions`].
-    pub async fn read_positions_into<Events: PositionedEvents>(
-        &self,
-        tag: Option<&str>,
-        read: PositionsRead,
-    ) -> Result<PositionsPage<Events>, StoreError> {
-        self.read_matching_into(tag, "", read).await
-    }
-
-    /// Like [`ShardStore::read_matching`], with a sink as in [`ShardStore::read_positions_into`].
+    /// Like [`ShardStore::read_matching`], but passes each event to a sink on the thread that read it.
     ///
     /// # Errors
     /// As for [`ShardStore::read_positions`].
