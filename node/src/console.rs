@@ -16,10 +16,8 @@ mod format;
 mod journals;
 mod notes;
 mod origin;
-pub mod payload;
 mod sign_in;
 mod storage;
-pub mod times;
 mod views;
 
 use std::sync::atomic::{AtomicBool, Ordering};

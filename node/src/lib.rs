@@ -28,6 +28,7 @@ mod runtime;
 mod service;
 mod settings;
 mod telemetry;
+mod text;
 mod write;
 
 pub use error::{Failed, IdentityError, StartError};
@@ -50,7 +51,6 @@ pub mod internals {
 
     pub use crate::access::{CONSOLE_KEY_FILE, token_hash};
     pub use crate::backup::restore;
-    pub use crate::console::{payload, times};
     pub use crate::core::components::{
         BackupReplica, CairnDiscovery, DiscoveryRules, LogOpening, LogRunner, OnRuntime, OnThread, WrapBackupReplica,
     };
@@ -61,6 +61,7 @@ pub mod internals {
     pub use crate::node::ShardDigest;
     pub use crate::runtime::clock::{Clock, SystemClock};
     pub use crate::telemetry::process::{OwnProcess, Process, Usage};
+    pub use crate::text::{payload, times};
     pub use crate::write::forwarding::{Relay, Respond, WrapRelay};
     pub use crate::write::outcome::Outcome;
 }

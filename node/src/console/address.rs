@@ -7,7 +7,7 @@ use axum::http::Uri;
 use cairn_api::v1::{Failure, Reason};
 use cairn_machine::{TimeRange, Timestamp};
 
-use super::times::{self, Purpose};
+use crate::text::times::{self, Purpose};
 
 pub(super) struct Parameters(BTreeMap<String, String>);
 

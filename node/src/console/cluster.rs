@@ -185,7 +185,7 @@ impl NodeDescriptor {
                     0 if survey.own.nodes.iter().all(|node| node.node_id != id) => "Not a member".to_owned(),
                     0 if member.node.voter => "Follower".to_owned(),
                     0 => "Learner".to_owned(),
-                    1..=6 => format!("Leads {}", format::list("shard", &led)),
+                    1..=6 => format!("Leads {}", crate::text::list("shard", &led)),
                     shards => format!("Leads {shards} shards"),
                 };
                 if status.not_ready.is_empty() { (Level::Good, "Ready", role) } else { (Level::Warning, "Not ready", role) }

@@ -105,18 +105,10 @@ pub(super) fn parts(message: &str) -> Vec<(bool, &str)> {
     parts
 }
 
-/// As in "shard 1" or "shards 0, 1 and 3".
-pub(super) fn list(noun: &str, items: &[impl Display]) -> String {
-    let items: Vec<_> = items.iter().map(ToString::to_string).collect();
-    match items.split_last() {
-        Some((last, others)) if !others.is_empty() => format!("{noun}s {} and {last}", others.join(", ")),
-        _ => format!("{noun} {}", items.concat()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::text::list;
 
     #[test]
     fn values_are_readable_up_to_their_limits() {

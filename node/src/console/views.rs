@@ -7,7 +7,7 @@ use cairn_machine::{Payload, PersistenceId, StoredEvent};
 
 use super::format;
 use super::notes::{self, Note};
-use super::payload::{self, Decoded};
+use crate::text::payload::{self, Decoded};
 
 /// The size of the one-line form of a payload.
 const PREVIEW_BYTES_MAX: usize = 240;

@@ -51,7 +51,7 @@ pub(super) fn of(survey: &Survey, shards: &[ShardState<'_>]) -> Vec<Alarm> {
     }
     let open: Vec<_> = survey.statuses().filter(|status| status.open_to_anyone).map(|status| status.node_id).collect();
     if !open.is_empty() {
-        let title = format!("the client port of {} needs no credentials", format::list("node", &open));
+        let title = format!("the client port of {} needs no credentials", crate::text::list("node", &open));
         alarms.push(Alarm::warning(&title, "Set auth.file, and give [anonymous] no grants."));
     }
     if survey.statuses().any(|status| status.policy_hash != survey.own.policy_hash) {
@@ -82,7 +82,7 @@ fn of_shards(survey: &Survey, shards: &[ShardState<'_>]) -> Vec<Alarm> {
         diverged.extend(differs.then_some(shard.shard));
     }
     let alarm = |shards: Vec<u32>, title: &str, advice: &str| {
-        (!shards.is_empty()).then(|| Alarm::critical(&format!("{title} {}", format::list("shard", &shards)), advice))
+        (!shards.is_empty()).then(|| Alarm::critical(&format!("{title} {}", crate::text::list("shard", &shards)), advice))
     };
     let alarms = [
         alarm(
@@ -116,7 +116,7 @@ fn of_member(survey: &Survey, shards: &[ShardState<'_>], member: &Member) -> Vec
     let without_vote: Vec<_> =
         shards.iter().filter(|state| !state.shard.voters.contains(&id)).map(|state| state.shard.shard).collect();
     if !without_vote.is_empty() && alarms.is_empty() {
-        let title = format!("node {id} is not a voter in {}", format::list("shard", &without_vote));
+        let title = format!("node {id} is not a voter in {}", crate::text::list("shard", &without_vote));
         let advice = "It does not count towards a quorum. If adding or removing it was interrupted, repeat that.";
         alarms.push(Alarm::warning(&title, advice));
     }
@@ -124,7 +124,7 @@ fn of_member(survey: &Survey, shards: &[ShardState<'_>], member: &Member) -> Vec
     let cut_off: Vec<_> =
         status.peers.iter().filter(|peer| !peer.reachable).map(|peer| peer.node_id).filter(is_responding).collect();
     if !cut_off.is_empty() {
-        let title = format!("node {id} cannot reach {}", format::list("node", &cut_off));
+        let title = format!("node {id} cannot reach {}", crate::text::list("node", &cut_off));
         alarms.push(Alarm::warning(
             &title,
             "All of them are running. Check the network and the firewalls between their peer ports.",
