@@ -56,6 +56,8 @@ pub mod internals {
     };
     pub use crate::data_dir::engine::{EngineFactory, FjallFactory};
     pub use crate::error::DigestError;
+    pub use crate::health::problems::{Problem, ProblemKind, excessive_skew, problems};
+    pub use crate::health::survey::{Contact, Member, ShardState, Survey};
     pub use crate::limits::admission::InFlight;
     pub use crate::network::DualStackNetwork;
     pub use crate::node::ShardDigest;

@@ -1,10 +1,12 @@
 //! Readiness reasons, shared by `/readyz`, the gRPC health service and the cluster status.
 //!
-//! Reasons are sent as text. That text is defined only here, so that nodes, test doubles and parsers agree on it.
+//! Reasons are sent as text for people, and as a [`NotReadyKind`] for programs.
 
 use std::fmt;
 
 use cairn_machine::ShardId;
+
+use crate::v1::NotReadyKind;
 
 /// One reason why a node is not ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +59,32 @@ pub enum NotReady {
     Failed,
     /// The node's tasks ended without a shutdown. Only an application that embeds a node can observe this.
     Ended,
+}
+
+impl NotReady {
+    /// The reason without its details.
+    #[must_use]
+    pub fn kind(&self) -> NotReadyKind {
+        match self {
+            Self::Recovering(_) => NotReadyKind::Recovering,
+            Self::WaitingForCluster => NotReadyKind::WaitingForCluster,
+            Self::UnconfirmedDirectory(_) => NotReadyKind::UnconfirmedDirectory,
+            Self::Removed => NotReadyKind::Removed,
+            Self::Leaving(_) => NotReadyKind::Leaving,
+            Self::NoLeader(_) => NotReadyKind::NoLeader,
+            Self::ReplicasDiffer(_) => NotReadyKind::ReplicasDiffer,
+            Self::Unreached(_) => NotReadyKind::Unreached,
+            Self::Lagging(..) => NotReadyKind::Lagging,
+            Self::Isolated => NotReadyKind::Isolated,
+            Self::Corrupt(_) => NotReadyKind::Corrupt,
+            Self::DiskStalled => NotReadyKind::DiskStalled,
+            Self::ReadOnly => NotReadyKind::ReadOnly,
+            Self::TooFewVoters { .. } => NotReadyKind::TooFewVoters,
+            Self::WrongAddress { .. } => NotReadyKind::WrongAddress,
+            Self::Stopping => NotReadyKind::Stopping,
+            Self::Failed | Self::Ended => NotReadyKind::Failed,
+        }
+    }
 }
 
 impl fmt::Display for NotReady {

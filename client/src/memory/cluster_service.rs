@@ -45,8 +45,10 @@ impl Cluster for ClusterService {
         });
         let shard_states: Vec<Shard> = shard_states.collect();
         let leaderless = shard_states.iter().filter(|state| state.leader == 0);
+        let reasons: Vec<_> = leaderless.map(|state| NotReady::NoLeader(ShardId(state.shard as u16))).collect();
         Ok(Response::new(StatusResponse {
-            not_ready: leaderless.map(|state| NotReady::NoLeader(ShardId(state.shard as u16)).to_string()).collect(),
+            not_ready: reasons.iter().map(ToString::to_string).collect(),
+            not_ready_kinds: reasons.iter().map(|reason| reason.kind().into()).collect(),
             cluster_id: super::streams_service::CLUSTER_ID.to_string(),
             node_id: ClusterState::node_id(self.node).0,
             version: env!("CARGO_PKG_VERSION").to_owned(),

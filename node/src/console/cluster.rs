@@ -1,15 +1,12 @@
-//! The cluster page. It asks every member for its own view, because only a leader knows the lag, and a follower keeps naming a
-//! dead leader.
+//! The cluster page, which presents a [`Survey`] of the members and its [`problems`].
 
-mod alarms;
-
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use askama::Template;
-use cairn_api::readiness::NotReady;
 use cairn_api::v1::{self, Failure, StatusResponse};
-use cairn_machine::{NodeId, ShardId};
+use cairn_machine::NodeId;
 use futures::future::join_all;
 use serde::Serialize;
 use tokio::sync::Mutex;
@@ -17,8 +14,10 @@ use tokio::time::Instant;
 
 use super::{Frame, Visit, format, render};
 use crate::core::{Core, status};
+use crate::health::problems::{Problem, ProblemKind, problems};
+use crate::health::survey::{Contact, Member, ShardState, Survey};
 use crate::network::proto::Timings;
-use alarms::{Alarm, Level};
+use crate::text::list;
 
 /// Shorter than the script's interval, because its charts need a new sample each time.
 const SURVEY_LIFETIME: Duration = Duration::from_secs(1);
@@ -28,7 +27,11 @@ const SURVEY_LIFETIME: Duration = Duration::from_secs(1);
 pub(super) struct Surveys(Mutex<Option<Arc<TimedSurvey>>>);
 
 pub(super) struct TimedSurvey {
+    /// The serving node's view.
+    own: StatusResponse,
     survey: Survey,
+    /// One for each member.
+    timings: Vec<Option<Timings>>,
     /// The serving node's uptime when it began.
     seconds: f64,
     expires: Instant,
@@ -41,121 +44,74 @@ impl Surveys {
         if let Some(recent) = latest.as_ref().filter(|latest| Instant::now() < latest.expires) {
             return Arc::clone(recent);
         }
-        let seconds = core.started.elapsed().as_secs_f64();
-        let survey = Survey::of(core).await;
-        Arc::clone(latest.insert(Arc::new(TimedSurvey { survey, seconds, expires: Instant::now() + SURVEY_LIFETIME })))
+        Arc::clone(latest.insert(Arc::new(TimedSurvey::of(core).await)))
     }
 }
 
-/// A node, as the serving node finds it.
-struct Member {
-    node: v1::Node,
-    state: State,
-    timings: Option<Timings>,
-}
-
-enum State {
-    Responding(Box<StatusResponse>),
-    /// Its peer port responds without a status, or has only just failed.
-    NoStatus(String),
-    Unreachable {
-        seconds: u64,
-        error: String,
-    },
-}
-
-impl Member {
-    fn status(&self) -> Option<&StatusResponse> {
-        match &self.state {
-            State::Responding(status) => Some(status),
-            State::NoStatus(_) | State::Unreachable { .. } => None,
-        }
-    }
-}
-
-/// Everything that the page is made from.
-struct Survey {
-    /// The serving node's view.
-    own: StatusResponse,
-    members: Vec<Member>,
-}
-
-/// A shard, according to its leader if that responds.
-struct ShardState<'a> {
-    shard: &'a v1::Shard,
-    /// The node whose view `shard` is.
-    source: &'a StatusResponse,
-    /// Only a leader that works, as far as the page can tell.
-    leader: Option<u64>,
-}
-
-impl Survey {
+impl TimedSurvey {
     async fn of(core: &Core) -> Self {
-        let own = status::status(core);
+        let (own, seconds) = (status::status(core), core.started.elapsed().as_secs_f64());
         let mut nodes = own.nodes.clone();
         // It waits to join, or was removed.
         if !nodes.iter().any(|node| node.node_id == own.node_id) {
             let (peer_address, client_address) = (core.own.peer_address.clone(), core.own.client_address.clone());
             nodes.push(v1::Node { node_id: own.node_id, peer_address, client_address, ..v1::Node::default() });
         }
-        let members = join_all(nodes.into_iter().map(|node| ask(core, &own, node))).await;
-        Self { own, members }
-    }
-
-    fn statuses(&self) -> impl Iterator<Item = &StatusResponse> {
-        self.members.iter().filter_map(Member::status)
-    }
-
-    fn member(&self, node_id: u64) -> Option<&Member> {
-        self.members.iter().find(|member| member.node.node_id == node_id)
-    }
-
-    fn replicas(&self, shard: u32) -> impl Iterator<Item = (&StatusResponse, &v1::Shard)> {
-        self.statuses().filter_map(move |status| Some((status, status.shard_states.get(shard as usize)?)))
-    }
-
-    fn shards(&self) -> Vec<ShardState<'_>> {
-        let newest = |shard| {
-            let (status, shard) =
-                self.replicas(shard).max_by_key(|(status, shard)| (shard.term, leads(status, shard), shard.position))?;
-            let reached = shard.voters.iter().filter(|voter| !status.cannot_reach(**voter)).count();
-            let works = match self.member(shard.leader).map(|leader| &leader.state) {
-                // As during an upgrade from a version that gives no status to peers.
-                Some(State::NoStatus(_)) => {
-                    !status.not_ready.contains(&NotReady::NoLeader(ShardId(shard.shard as u16)).to_string())
-                }
-                _ => leads(status, shard) && 2 * reached > shard.voters.len(),
-            };
-            Some(ShardState { shard, source: status, leader: works.then_some(shard.leader) })
-        };
-        (0..self.own.shards).filter(|_| !self.own.nodes.is_empty()).filter_map(newest).collect()
+        let (contacts, timings): (Vec<_>, _) =
+            join_all(nodes.iter().map(|node| ask(core, &own, node.node_id))).await.into_iter().unzip();
+        let members = nodes.into_iter().zip(contacts).map(|(node, contact)| Member { node, contact }).collect();
+        let survey = Survey { shard_count: if own.nodes.is_empty() { 0 } else { own.shards }, members };
+        Self { own, survey, timings, seconds, expires: Instant::now() + SURVEY_LIFETIME }
     }
 }
 
-fn leads(status: &StatusResponse, shard: &v1::Shard) -> bool {
-    shard.leader == status.node_id
-}
-
-async fn ask(core: &Core, own: &StatusResponse, node: v1::Node) -> Member {
-    if node.node_id == own.node_id {
-        return Member { node, state: State::Responding(Box::new(own.clone())), timings: Some(Timings::of(core)) };
+async fn ask(core: &Core, own: &StatusResponse, node_id: u64) -> (Contact, Option<Timings>) {
+    if node_id == own.node_id {
+        return (Contact::Responding(Box::new(own.clone())), Some(Timings::of(core)));
     }
     // Not asked, so that the page does not wait for a timeout.
-    if let Some(peer) = own.peers.iter().find(|peer| peer.node_id == node.node_id && !peer.reachable) {
-        return Member {
-            node,
-            state: State::Unreachable { seconds: peer.unreachable_seconds, error: peer.error.clone() },
-            timings: None,
-        };
+    if let Some(peer) = own.peers.iter().find(|peer| peer.node_id == node_id && !peer.reachable) {
+        return (Contact::Unreachable(peer.error.clone()), None);
     }
     let asking = async {
-        let peer = status::member(core, NodeId(node.node_id))?;
+        let peer = status::member(core, NodeId(node_id))?;
         let status = core.forwarding.status_of(&peer).await?;
-        Ok::<_, Failure>((status, core.forwarding.timings_of(&peer).await))
+        Ok::<_, Failure>((Contact::Responding(Box::new(status)), core.forwarding.timings_of(&peer).await))
     };
-    match asking.await {
-        Ok((status, timings)) => Member { node, state: State::Responding(Box::new(status)), timings },
-        Err(failure) => Member { node, state: State::NoStatus(failure.message), timings: None },
+    asking.await.unwrap_or_else(|failure| (Contact::NoStatus(failure.message), None))
+}
+
+/// It is displayed as a CSS class.
+#[derive(Clone, Copy)]
+enum Level {
+    Critical,
+    Warning,
+    Good,
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Critical => "critical",
+            Self::Warning => "warning",
+            Self::Good => "good",
+        })
+    }
+}
+
+struct Alarm {
+    level: Level,
+    title: String,
+    advice: String,
+}
+
+impl From<Problem> for Alarm {
+    fn from(Problem { kind, is_critical, summary, remedy }: Problem) -> Self {
+        let advice = match kind {
+            ProblemKind::NotReady { reason, .. } if remedy.is_empty() => format!("It reports {reason}."),
+            _ => remedy.to_owned(),
+        };
+        Self { level: if is_critical { Level::Critical } else { Level::Warning }, title: format::sentence(&summary), advice }
     }
 }
 
@@ -171,28 +127,29 @@ struct NodeDescriptor {
 }
 
 impl NodeDescriptor {
-    fn of(member: &Member, survey: &Survey, shards: &[ShardState<'_>]) -> Self {
+    fn of(member: &Member, own: &StatusResponse, shards: &[ShardState<'_>]) -> Self {
         let id = member.node.node_id;
         let led = shards.iter().filter(|state| state.leader == Some(id));
         let led: Vec<_> = led.map(|state| state.shard.shard).collect();
-        let (level, state, role) = match &member.state {
-            State::Unreachable { seconds, .. } => {
-                (Level::Critical, "Unreachable", format!("No response for {}", format::duration(*seconds)))
+        let (level, state, role) = match &member.contact {
+            Contact::Unreachable(_) => {
+                let seconds = own.peers.iter().find(|peer| peer.node_id == id).map_or(0, |peer| peer.unreachable_seconds);
+                (Level::Critical, "Unreachable", format!("No response for {}", format::duration(seconds)))
             }
-            State::NoStatus(_) => (Level::Warning, "No status", "Did not report its status".to_owned()),
-            State::Responding(status) => {
+            Contact::NoStatus(_) => (Level::Warning, "No status", "Did not report its status".to_owned()),
+            Contact::Responding(status) => {
                 let role = match led.len() {
-                    0 if survey.own.nodes.iter().all(|node| node.node_id != id) => "Not a member".to_owned(),
+                    0 if own.nodes.iter().all(|node| node.node_id != id) => "Not a member".to_owned(),
                     0 if member.node.voter => "Follower".to_owned(),
                     0 => "Learner".to_owned(),
-                    1..=6 => format!("Leads {}", crate::text::list("shard", &led)),
+                    1..=6 => format!("Leads {}", list("shard", &led)),
                     shards => format!("Leads {shards} shards"),
                 };
                 if status.not_ready.is_empty() { (Level::Good, "Ready", role) } else { (Level::Warning, "Not ready", role) }
             }
         };
         let mut facts = vec![("Clients", member.node.client_address.clone()), ("Peers", member.node.peer_address.clone())];
-        if let State::Unreachable { error, .. } = &member.state {
+        if let Contact::Unreachable(error) = &member.contact {
             facts.push(("Last error", error.clone()));
         }
         let mut disk = None;
@@ -206,7 +163,7 @@ impl NodeDescriptor {
                 disk = Some((total.saturating_sub(free), total));
             }
         }
-        Self { id, is_own: id == survey.own.node_id, level, state, role, facts, disk }
+        Self { id, is_own: id == own.node_id, level, state, role, facts, disk }
     }
 }
 
@@ -263,34 +220,34 @@ struct ClusterPage<'a> {
     sample: String,
 }
 
-pub(super) fn page(visit: &Visit, &TimedSurvey { ref survey, seconds, .. }: &TimedSurvey) -> Result<String, Failure> {
+pub(super) fn page(visit: &Visit, TimedSurvey { own, survey, timings, seconds, .. }: &TimedSurvey) -> Result<String, Failure> {
     let (core, may_monitor) = (&*visit.browser.core, visit.browser.caller.grants()?.may_monitor());
     let shards = survey.shards();
-    let alarms = alarms::of(survey, &shards);
+    let problems = problems(survey);
     let led = shards.iter().filter(|state| state.leader.is_some()).count();
-    let (level, health) = match alarms.first() {
+    let (level, health) = match problems.first() {
         None => (Level::Good, "Healthy"),
         Some(_) if led < shards.len() || shards.is_empty() => (Level::Critical, "Unavailable"),
-        Some(worst) if worst.level == Level::Critical => (Level::Critical, "Degraded"),
+        Some(worst) if worst.is_critical => (Level::Critical, "Degraded"),
         Some(_) => (Level::Warning, "Needs attention"),
     };
     let events = shards.iter().map(|state| state.shard.position).sum();
     let ready = survey.statuses().filter(|status| status.not_ready.is_empty()).count();
-    let (members, shards_total, written) = (survey.members.len(), survey.own.shards, format::count(events));
-    let timings =
-        survey.members.iter().map(|member| (member.node.node_id.to_string(), member.timings.as_ref().filter(|_| may_monitor)));
+    let (members, shards_total, written) = (survey.members.len(), own.shards, format::count(events));
+    let timings = survey.members.iter().zip(timings);
+    let timings = timings.map(|(member, timings)| (member.node.node_id.to_string(), timings.as_ref().filter(|_| may_monitor)));
     Ok(render(&ClusterPage {
         frame: &visit.frame,
-        cluster_id: &survey.own.cluster_id,
+        cluster_id: &own.cluster_id,
         level,
         health,
         summary: format!(
             "{ready} of {members} nodes ready · {led} of {shards_total} shards available · {written} events written"
         ),
-        alarms,
-        nodes: survey.members.iter().map(|member| NodeDescriptor::of(member, survey, &shards)).collect(),
+        alarms: problems.into_iter().map(Alarm::from).collect(),
+        nodes: survey.members.iter().map(|member| NodeDescriptor::of(member, own, &shards)).collect(),
         shards: shards.iter().map(|state| ShardRow::of(state, core.settings.raft.lag_entries_max)).collect(),
         may_monitor,
-        sample: serde_json::to_string(&Sample { seconds, events, nodes: timings.collect() }).expect("it has no maps"),
+        sample: serde_json::to_string(&Sample { seconds: *seconds, events, nodes: timings.collect() }).expect("it has no maps"),
     }))
 }

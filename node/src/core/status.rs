@@ -39,6 +39,7 @@ pub(crate) fn status(core: &Core) -> v1::StatusResponse {
         nodes,
         shard_states: core.shards.iter().zip(statuses).map(|(shard, status)| shard_state(shard, status)).collect(),
         not_ready: not_ready.iter().map(ToString::to_string).collect(),
+        not_ready_kinds: not_ready.iter().map(|reason| reason.kind().into()).collect(),
         may_be_a_copy: may_be_a_copy(&not_ready),
         disk_free_bytes: disk.free_bytes.unwrap_or(0),
         disk_total_bytes: disk.total_bytes.unwrap_or(0),

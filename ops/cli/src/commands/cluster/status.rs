@@ -1,18 +1,16 @@
 //! `cairn cluster status`: queries every node, so that disagreements between nodes are visible. A node that does not respond at
 //! its advertised address is queried through an endpoint.
 
-mod access;
-mod peers;
-
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
 use anyhow::anyhow;
 use bytesize::ByteSize;
-use cairn_api::v1::{Node, Shard, StatusResponse};
+use cairn_api::v1::{Node, PeerStatus, Shard, StatusResponse};
 use cairn_client::Error;
 use cairn_machine::{FIRST_FINISHED_VERSION, NodeId};
+use cairn_node::internals::{Contact, Member, Problem, ProblemKind, ShardState, Survey, excessive_skew, problems};
 use futures::future::{join_all, select_ok};
 use futures::{FutureExt, Stream, StreamExt, stream};
 use serde::Serialize;
@@ -71,7 +69,24 @@ struct NodeView {
     /// Its clock minus the median of the members' clocks, if known.
     clock_skew_micros: Option<i64>,
     /// The other members, as it sees them.
-    peers: Vec<peers::PeerView>,
+    peers: Vec<PeerView>,
+}
+
+/// Another member, as one node sees it.
+#[derive(Serialize)]
+struct PeerView {
+    node_id: u64,
+    reachable: bool,
+    /// Its clock minus that of the reporting node, if known.
+    clock_offset_micros: Option<i64>,
+    unreachable_seconds: u64,
+    error: String,
+}
+
+impl From<PeerStatus> for PeerView {
+    fn from(PeerStatus { node_id, reachable, clock_offset_micros, unreachable_seconds, error }: PeerStatus) -> Self {
+        Self { node_id, reachable, clock_offset_micros, unreachable_seconds, error }
+    }
 }
 
 /// The status of one shard, preferably as reported by its leader.
@@ -117,7 +132,7 @@ impl Row for NodeView {
             humantime::format_duration(Duration::from_secs(self.uptime_seconds)).to_string(),
             ByteSize(self.memory_bytes).to_string(),
             ByteSize(self.disk_free_bytes).to_string(),
-            peers::clock_cell(self.clock_skew_micros),
+            self.clock_skew_micros.map(|micros| excessive_skew(micros).unwrap_or_else(|| "ok".to_owned())).unwrap_or_default(),
         ]
     }
 }
@@ -172,10 +187,34 @@ pub async fn run(check: bool, options: &GlobalOptions) -> anyhow::Result<()> {
             first.node_id
         ));
     }
-    let view = view(&endpoint, &first, deadline, &options.credentials).await;
-    let printed = view.print(options);
-    // The check's result takes precedence, because a broken pipe (as with `head`) exits with 0.
-    view.verdict(check).and(printed)
+    let survey = survey(&endpoint, &first, deadline, &options.credentials).await;
+    let problems = problems(&survey);
+    let printed = ClusterView::of(first.cluster_id, &survey).print(options);
+    // The tables show the other problems.
+    for problem in problems.iter().filter(|problem| !problem.kind.is_unhealthy() || problem.kind == ProblemKind::InvalidFile) {
+        eprint_line(format_args!("cairn: warning: {}", describe(problem)));
+    }
+    // The verdict takes precedence, because a broken pipe (as with `head`) exits with 0.
+    verdict(&problems, check).and(printed)
+}
+
+fn verdict(problems: &[Problem], check: bool) -> anyhow::Result<()> {
+    if let Some(diverged) = problems.iter().find(|problem| problem.kind == ProblemKind::Diverged) {
+        return Err(anyhow!(ExitError::new(Exit::Corrupt, describe(diverged))));
+    }
+    match problems.iter().find(|problem| check && problem.kind.is_unhealthy()) {
+        Some(worst) => Err(anyhow!(ExitError::new(Exit::Unavailable, format!("the cluster is unhealthy: {}", describe(worst))))),
+        None => Ok(()),
+    }
+}
+
+/// A node's reason is given in its own words, as the table and the manual have it.
+fn describe(Problem { kind, summary, remedy, .. }: &Problem) -> String {
+    match kind {
+        ProblemKind::NotReady { node_id, reason } if remedy.is_empty() => format!("node {node_id}: {reason}"),
+        ProblemKind::NotReady { node_id, reason } => format!("node {node_id}: {reason}. {remedy}"),
+        _ => format!("{summary}. {remedy}"),
+    }
 }
 
 /// A different, healthy cluster may have taken over the address of a node that is down.
@@ -190,6 +229,16 @@ fn check_same_cluster(responses: &[Response]) -> anyhow::Result<()> {
 }
 
 impl ClusterView {
+    fn of(cluster_id: String, survey: &Survey) -> Self {
+        Self {
+            cluster_id,
+            shards: shard_views(survey),
+            nodes: survey.members.iter().map(node_view).collect(),
+            diverged: survey.diverged_shards(),
+            upgrade_finished: (0..survey.shard_count).all(|shard| is_upgraded(shard, survey)),
+        }
+    }
+
     fn print(&self, options: &GlobalOptions) -> anyhow::Result<()> {
         match options.output {
             Format::Json => options.output.record(self)?,
@@ -201,7 +250,7 @@ impl ClusterView {
                 if let Some(secrets) = self.secrets() {
                     line(format_args!("\n{secrets}"))?;
                 }
-                access::summary(&self.nodes).iter().try_for_each(|files| line(format_args!("{files}")))?;
+                access_files(&self.nodes).iter().try_for_each(|files| line(format_args!("{files}")))?;
                 if !self.upgrade_finished {
                     let finish = options.suggest("cluster finish-upgrade", &[]);
                     line(format_args!(
@@ -209,9 +258,6 @@ impl ClusterView {
                     ))?;
                 }
             }
-        }
-        for warning in access::warnings(&self.nodes).into_iter().chain(peers::warnings(&self.nodes)) {
-            eprint_line(format_args!("cairn: warning: {warning}"));
         }
         Ok(())
     }
@@ -232,42 +278,27 @@ impl ClusterView {
         });
         nodes_of.keys().any(|fingerprints| !fingerprints.is_empty()).then(|| lines.collect::<Vec<_>>().join("\n"))
     }
+}
 
-    fn verdict(&self, check: bool) -> anyhow::Result<()> {
-        if !self.diverged.is_empty() {
-            let message =
-                format!("the replicas of shard(s) {:?} have diverged: their states differ at the same index", self.diverged);
-            return Err(anyhow!(ExitError::new(Exit::Corrupt, message)));
-        }
-        match self.health_problem().filter(|_| check) {
-            Some(missing) => Err(anyhow!(ExitError::new(Exit::Unavailable, format!("the cluster is unhealthy: {missing}")))),
-            None => Ok(()),
+/// One line for each version of the access file, with the nodes that report it. Empty if no node has one.
+fn access_files(nodes: &[NodeView]) -> Vec<String> {
+    let mut nodes_of = BTreeMap::<_, Vec<_>>::new();
+    for node in nodes {
+        if let Some(hash) = &node.policy_hash {
+            nodes_of.entry(hash.as_str()).or_default().push(node.node_id.to_string());
         }
     }
-
-    /// The first reason why the cluster is unhealthy, if any.
-    fn health_problem(&self) -> Option<String> {
-        if self.nodes.is_empty() {
-            return Some("it has no members".to_owned());
-        }
-        let not_ready = self.nodes.iter().filter(|node| node.state != "ready");
-        let not_ready = not_ready.map(|node| format!("node {}: {}", node.node_id, node.state));
-        let of_shards = self.shards.iter().filter_map(|ShardView { shard, leader_answers, voters, .. }| {
-            if !leader_answers {
-                return Some(format!("shard {shard} has no reachable leader"));
-            }
-            let without_vote = self.nodes.iter().find(|node| !voters.contains(&node.node_id))?;
-            Some(format!("node {} is not a voter in shard {shard}", without_vote.node_id))
-        });
-        not_ready.chain(of_shards).chain(access::problems(&self.nodes)).next()
-    }
+    let line = |(hash, ids): (&&str, &Vec<String>)| {
+        format!("access file of node {}: {}", ids.join(","), if hash.is_empty() { "none" } else { hash })
+    };
+    if nodes_of.keys().all(|hash| hash.is_empty()) { Vec::new() } else { nodes_of.iter().map(line).collect() }
 }
 
 /// The status of every shard, or an empty list if no node responds.
 pub async fn shards(options: &GlobalOptions) -> Vec<ShardView> {
     let deadline = node_deadline(options);
     match any_status(options, deadline).await {
-        Ok((endpoint, first)) => view(&endpoint, &first, deadline, &options.credentials).await.shards,
+        Ok((endpoint, first)) => shard_views(&survey(&endpoint, &first, deadline, &options.credentials).await),
         Err(_) => Vec::new(),
     }
 }
@@ -340,7 +371,7 @@ pub(super) fn failure_reason(error: Error) -> String {
     }
 }
 
-async fn view(endpoint: &NodeClient, first: &StatusResponse, deadline: Duration, credentials: &Credentials) -> ClusterView {
+async fn survey(endpoint: &NodeClient, first: &StatusResponse, deadline: Duration, credentials: &Credentials) -> Survey {
     let mut responses = query_members(first, Some(endpoint), deadline, credentials).await;
     let newest =
         responses.iter().filter_map(|(_, status)| status.as_ref().ok()).max_by_key(|status| status.committed_index_sum());
@@ -350,20 +381,18 @@ async fn view(endpoint: &NodeClient, first: &StatusResponse, deadline: Duration,
         responses = query_members(newest, Some(endpoint), deadline, credentials).await;
     }
     responses.iter_mut().filter_map(|(_, status)| status.as_mut().ok()).for_each(|status| merge_not_ready(first, status));
-    let statuses: Vec<&StatusResponse> = responses.iter().filter_map(|(_, status)| status.as_ref().ok()).collect();
-    let shards = (0..first.shards).filter_map(|shard| shard_view(shard, &statuses)).collect();
-    let diverged = (0..first.shards).filter(|&shard| differs(shard, &statuses)).collect();
-    let nodes = responses.iter().map(|(node, status)| node_view(node, status)).collect();
-    let upgrade_finished = (0..first.shards).all(|shard| is_upgraded(shard, &statuses));
-    ClusterView { cluster_id: first.cluster_id.clone(), shards, nodes, diverged, upgrade_finished }
+    Survey { shard_count: first.shards, members: responses.into_iter().map(|(node, status)| member(node, status)).collect() }
+}
+
+fn member(node: Node, status: Result<StatusResponse, String>) -> Member {
+    Member { node, contact: status.map_or_else(Contact::Unreachable, |status| Contact::Responding(Box::new(status))) }
 }
 
 /// Whether a shard uses the newest state machine of any node. A replica that has applied no command yet says nothing.
-fn is_upgraded(shard: u32, statuses: &[&StatusResponse]) -> bool {
-    let replicas = statuses.iter().flat_map(|status| &status.shard_states);
-    let replicas = replicas.filter(|replica| replica.shard == shard && replica.applied_index > 0);
+fn is_upgraded(shard: u32, survey: &Survey) -> bool {
+    let replicas = survey.replicas(shard).map(|(_, replica)| replica).filter(|replica| replica.applied_index > 0);
     let used = replicas.map(|replica| replica.state_machine_version).max();
-    let newest = statuses.iter().map(|status| status.state_machine_version).max().unwrap_or(0);
+    let newest = survey.statuses().map(|status| status.state_machine_version).max().unwrap_or(0);
     newest < FIRST_FINISHED_VERSION.into() || used.is_none_or(|used| used >= newest)
 }
 
@@ -371,6 +400,7 @@ fn is_upgraded(shard: u32, statuses: &[&StatusResponse]) -> bool {
 fn merge_not_ready(endpoint: &StatusResponse, member: &mut StatusResponse) {
     if member.node_id == endpoint.node_id && member.not_ready.is_empty() {
         member.not_ready.clone_from(&endpoint.not_ready);
+        member.not_ready_kinds.clone_from(&endpoint.not_ready_kinds);
     }
 }
 
@@ -437,14 +467,14 @@ fn has_conflicting_instance_id(status: &StatusResponse, other: &StatusResponse) 
     status.cluster_id == other.cluster_id && other.nodes.iter().any(|member| has_other_instance_id(status, member))
 }
 
-fn node_view(node: &Node, status: &Result<StatusResponse, String>) -> NodeView {
-    let state = match status {
-        Ok(status) if status.not_ready.is_empty() => "ready".to_owned(),
-        Ok(status) => status.not_ready.join(", "),
-        Err(error) => format!("unreachable: {error}"),
+fn node_view(member @ Member { node, contact }: &Member) -> NodeView {
+    let state = match contact {
+        Contact::Responding(status) if status.not_ready.is_empty() => "ready".to_owned(),
+        Contact::Responding(status) => status.not_ready.join(", "),
+        Contact::NoStatus(error) | Contact::Unreachable(error) => format!("unreachable: {error}"),
     };
-    let policy_hash = status.as_ref().ok().map(|status| status.policy_hash.clone());
-    let status = status.as_ref().ok().cloned().unwrap_or_default();
+    let policy_hash = member.status().map(|status| status.policy_hash.clone());
+    let status = member.status().cloned().unwrap_or_default();
     let led = status.shard_states.iter().filter(|shard| shard.leader == node.node_id);
     NodeView {
         node_id: node.node_id,
@@ -468,20 +498,17 @@ fn node_view(node: &Node, status: &Result<StatusResponse, String>) -> NodeView {
     }
 }
 
-/// Picks the report with the highest term, preferring the leader's.
-fn shard_view(shard: u32, statuses: &[&StatusResponse]) -> Option<ShardView> {
-    let reports = statuses.iter().flat_map(|status| {
-        let states = status.shard_states.iter().filter(|state| state.shard == shard);
-        states.map(|state| (state.leader == status.node_id, state))
-    });
-    let (_, state): (bool, &Shard) = reports.max_by_key(|(leads, state)| (state.term, *leads, state.applied_index))?;
-    let status_of = |node_id| statuses.iter().find(|status| status.node_id == node_id);
-    let reachable =
-        |node_id| status_of(node_id).is_some() && !status_of(state.leader).is_some_and(|leader| leader.cannot_reach(node_id));
-    Some(ShardView {
-        shard,
+fn shard_views(survey: &Survey) -> Vec<ShardView> {
+    survey.shards().iter().map(|ShardState { shard, .. }| shard_view(shard, survey)).collect()
+}
+
+fn shard_view(state: &Shard, survey: &Survey) -> ShardView {
+    let leader = survey.status_of(state.leader);
+    let reachable = |node_id| survey.status_of(node_id).is_some() && !leader.is_some_and(|leader| leader.cannot_reach(node_id));
+    ShardView {
+        shard: state.shard,
         leader: (state.leader != 0).then_some(state.leader),
-        leader_answers: status_of(state.leader).is_some(),
+        leader_answers: leader.is_some(),
         term: state.term,
         committed_index: state.committed_index,
         applied_index: state.applied_index,
@@ -494,110 +521,8 @@ fn shard_view(shard: u32, statuses: &[&StatusResponse]) -> Option<ShardView> {
             .iter()
             .map(|lag| LagView { node_id: lag.node_id, entries: lag.entries, reachable: reachable(lag.node_id) })
             .collect(),
-    })
-}
-
-/// Whether two replicas have different state hashes at the same index, or one has recorded a divergence. Under load, replicas
-/// rarely report the same index.
-fn differs(shard: u32, statuses: &[&StatusResponse]) -> bool {
-    let states = || statuses.iter().flat_map(|status| &status.shard_states).filter(|state| state.shard == shard);
-    let mismatch =
-        |one: &Shard, other: &Shard| one.state_hash_index == other.state_hash_index && one.state_hash != other.state_hash;
-    states().any(|one| !one.differing.is_empty() || states().any(|other| mismatch(one, other)))
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn status(node_id: u64, term: u64, leader: u64, hash_index: u64, hash: &'static [u8]) -> StatusResponse {
-        let shard = Shard { leader, term, state_hash_index: hash_index, state_hash: hash.into(), ..Shard::default() };
-        StatusResponse { node_id, shards: 1, shard_states: vec![shard], ..StatusResponse::default() }
-    }
-
-    #[test]
-    fn replicas_diverge_only_if_hashes_differ_at_the_same_index() {
-        let (a, b, c) = (status(1, 1, 1, 5, b"x"), status(2, 1, 1, 5, b"y"), status(3, 1, 1, 6, b"y"));
-        assert!(differs(0, &[&a, &b]));
-        assert!(!differs(0, &[&a, &c]));
-        assert!(!differs(0, &[&a, &a]));
-    }
-
-    #[test]
-    fn recorded_divergence_is_reported_at_any_index() {
-        let (mut leader, follower) = (status(1, 1, 1, 9, b"x"), status(2, 1, 1, 8, b"y"));
-        leader.shard_states[0].differing = vec![2];
-        assert!(differs(0, &[&leader, &follower]));
-    }
-
-    #[test]
-    fn healthy_cluster_needs_ready_voters_and_reachable_leaders() {
-        let missing = |state: &str, leader_answers, voters: &[u64]| {
-            let nodes = vec![NodeView { node_id: 1, state: state.to_owned(), ..NodeView::default() }];
-            let shards = vec![ShardView { leader_answers, voters: voters.to_vec(), ..ShardView::default() }];
-            ClusterView { cluster_id: String::new(), shards, nodes, diverged: Vec::new(), upgrade_finished: true }
-                .health_problem()
-        };
-        assert_eq!(missing("ready", true, &[1]), None);
-        assert_eq!(missing("unreachable", true, &[1]).as_deref(), Some("node 1: unreachable"));
-        assert_eq!(missing("ready", false, &[1]).as_deref(), Some("shard 0 has no reachable leader"));
-        assert_eq!(missing("ready", true, &[2]).as_deref(), Some("node 1 is not a voter in shard 0"));
-    }
-
-    #[test]
-    fn response_from_another_cluster_or_node_is_rejected() {
-        let of = |cluster_id: &str| StatusResponse { cluster_id: cluster_id.to_owned(), ..status(1, 9, 1, 0, b"") };
-        let member = |node_id, birth_id: &str| Node { node_id, birth_id: birth_id.to_owned(), ..Node::default() };
-        let with_instance = |birth_id| StatusResponse { nodes: vec![member(1, birth_id)], ..of("ours") };
-        assert!(verify_member("ours", &member(1, "first"), with_instance("first")).is_ok());
-        let state = node_view(&Node::default(), &verify_member("ours", &member(1, ""), of("theirs"))).state;
-        assert_eq!(state, "unreachable: the address belongs to cluster theirs");
-        assert_eq!(verify_member("ours", &member(2, ""), of("ours")), Err("the address belongs to node 1".to_owned()));
-        assert!(
-            verify_member("ours", &member(1, "first"), with_instance("second"))
-                .is_err_and(|why| why.contains("another data directory"))
-        );
-        let foreign = StatusResponse { cluster_id: "theirs".to_owned(), ..with_instance("first") };
-        assert_eq!(
-            [with_instance("first"), with_instance("second"), foreign]
-                .map(|other| has_conflicting_instance_id(&other, &with_instance("second"))),
-            [true, false, false]
-        );
-    }
-
-    #[test]
-    fn unready_copy_does_not_inherit_the_health_of_its_original() {
-        let copy = StatusResponse { not_ready: vec!["no_leader (shard 0)".to_owned()], ..status(1, 1, 0, 0, b"") };
-        let shown = [1, 2].map(|node_id| {
-            let mut original = status(node_id, 1, 1, 0, b"");
-            merge_not_ready(&copy, &mut original);
-            node_view(&Node::default(), &Ok(original)).state
-        });
-        assert_eq!(shown, ["no_leader (shard 0)", "ready"]);
-    }
-
-    #[test]
-    fn leader_with_the_highest_term_wins() {
-        let (old, new, follower) = (status(1, 1, 1, 0, b""), status(2, 2, 2, 0, b""), status(3, 2, 0, 0, b""));
-        let view = shard_view(0, &[&old, &follower, &new]).expect("the shard is reported");
-        assert_eq!((view.term, view.leader), (2, Some(2)));
-        assert!(shard_view(1, &[&old]).is_none());
-    }
-
-    #[test]
-    fn unreachable_follower_shows_no_lag() {
-        let mut leader = status(1, 4, 1, 0, b"");
-        leader.shard_states[0].lags = [2, 3, 4].map(|node_id| cairn_api::v1::shard::Lag { node_id, entries: 0 }).to_vec();
-        leader.peers = vec![cairn_api::v1::PeerStatus { node_id: 3, reachable: false, ..Default::default() }];
-        let view = shard_view(0, &[&leader, &status(2, 4, 1, 0, b""), &status(3, 4, 1, 0, b"")]).expect("the shard is reported");
-        assert_eq!(view.cells()[9], "2:0 3:unreachable 4:unreachable");
-    }
-
-    #[test]
-    fn dead_leader_without_successor_is_shown_as_unresponsive() {
-        let (gone, follower) = (status(1, 4, 1, 0, b""), status(2, 4, 1, 0, b""));
-        let leader = |statuses: &[&StatusResponse]| shard_view(0, statuses).expect("the shard is reported").cells()[1].clone();
-        assert_eq!(leader(&[&gone, &follower]), "1");
-        assert_eq!(leader(&[&follower]), "1 (no response)");
-    }
-}
+mod tests;
