@@ -8,7 +8,7 @@ use std::sync::Arc;
 use cairn_api::v1::{self, Failure, Reason, load_response, read_request};
 use cairn_api::{Freshness, List, LoadSnapshot, Read, SnapshotInfo};
 use cairn_machine::limits::TAG_BYTES_MAX;
-use cairn_machine::{Criteria, Head, PersistenceId, Position, SequenceNumber, StoredEvent, TimeRange, Timestamp};
+use cairn_machine::{Criteria, Head, Invalid, PersistenceId, Position, SequenceNumber, StoredEvent, TimeRange, Timestamp};
 use cairn_storage::store::PositionsRead;
 use futures::{Stream, TryStreamExt};
 use tokio::time::Instant;
@@ -126,7 +126,10 @@ impl Browser {
 
     /// Fails with `NOT_FOUND` if the journal does not exist on this replica.
     pub(crate) async fn journal(&self, id: &str) -> Result<Journal<'_>, Failure> {
-        let id = PersistenceId::new(id)?;
+        let id = PersistenceId::new(id).map_err(|invalid| match invalid {
+            Invalid::PersistenceId { reason } => Failure::new(Reason::Invalid, format!("the persistence id is {reason}")),
+            other => other.into(),
+        })?;
         self.caller.authorize(Access::Read, &id)?;
         let shard = self.core.shard_of(&id);
         let _permit = self.core.fresh_replay_permit(&id, Freshness::Local, self.deadline).await?;

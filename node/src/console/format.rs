@@ -76,12 +76,11 @@ pub(super) fn sentence(message: &str) -> String {
     characters.next().map(|first| first.to_uppercase().chain(characters).chain(['.']).collect()).unwrap_or_default()
 }
 
-/// A failure as a sentence. Those of the API's checks start with the name of a field, which a visitor has never seen.
+/// A failure as a sentence. One about a limit names a field of the API, which a visitor has never seen.
 pub(super) fn failure(failure: &Failure) -> String {
-    match (&failure.over_limit, failure.message.strip_prefix("persistence id: ")) {
-        (Some(over), _) => format!("The text is too long: it has {} bytes, and the limit is {}.", over.found, over.limit),
-        (None, Some(flaw)) => sentence(&format!("the persistence id is {flaw}")),
-        (None, None) => sentence(&failure.message),
+    match &failure.over_limit {
+        Some(over) => format!("The text is too long: it has {} bytes, and the limit is {}.", over.found, over.limit),
+        None => sentence(&failure.message),
     }
 }
 

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use cairn_api::readiness::NotReady;
+use cairn_api::v1::NotReadyKind;
 use cairn_api::v1::StatusResponse;
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -131,11 +131,10 @@ impl LocalCluster {
     /// # Errors
     /// See [`Self::ready`].
     pub async fn serving(&mut self, deadline: Duration) -> anyhow::Result<Vec<StatusResponse>> {
-        let corrupt = (0..cairn_machine::limits::SHARDS_MAX).map(|shard| NotReady::Corrupt(cairn_machine::ShardId(shard)));
-        self.ready_except(&Vec::from_iter(corrupt.chain([NotReady::Removed, NotReady::ReadOnly])), deadline).await
+        self.ready_except(&[NotReadyKind::Removed, NotReadyKind::ReadOnly, NotReadyKind::Corrupt], deadline).await
     }
 
-    async fn ready_except(&mut self, tolerated: &[NotReady], deadline: Duration) -> anyhow::Result<Vec<StatusResponse>> {
+    async fn ready_except(&mut self, tolerated: &[NotReadyKind], deadline: Duration) -> anyhow::Result<Vec<StatusResponse>> {
         let end = Instant::now() + deadline;
         loop {
             let waiting = match self.statuses().await? {
@@ -262,12 +261,13 @@ impl LocalNode {
 }
 
 /// Checks that all nodes are ready, apart from `tolerated` reasons, and that all members agree on every shard's leader.
-fn agreement(statuses: &[StatusResponse], tolerated: &[NotReady]) -> Result<(), String> {
-    let is_tolerated = |reason: &String| tolerated.iter().any(|known| known.to_string() == *reason);
-    if let Some(status) = statuses.iter().find(|status| !status.not_ready.iter().all(is_tolerated)) {
+fn agreement(statuses: &[StatusResponse], tolerated: &[NotReadyKind]) -> Result<(), String> {
+    let is_blocked = |status: &&StatusResponse| status.not_ready_reasons().any(|(kind, _)| !tolerated.contains(&kind));
+    if let Some(status) = statuses.iter().find(is_blocked) {
         return Err(format!("node {}: {}", status.node_id, status.not_ready.join(", ")));
     }
-    let members: Vec<_> = statuses.iter().filter(|status| !status.not_ready.contains(&NotReady::Removed.to_string())).collect();
+    let members: Vec<_> =
+        statuses.iter().filter(|status| status.not_ready_kinds().all(|kind| kind != NotReadyKind::Removed)).collect();
     for status in &members {
         if status.shard_states.len() != status.shards as usize {
             return Err(format!("node {}: has {} of {} shards", status.node_id, status.shard_states.len(), status.shards));

@@ -72,13 +72,19 @@ impl OffsetFilter {
         if changed & HAS_TIMES != 0 {
             differences.push("another time range".to_owned());
         } else if changed & DIGEST != 0 {
-            let or_times = if self.0 & HAS_TIMES == 0 { "" } else { "time range, " };
+            let or_times = if self.has_times() { "time range, " } else { "" };
             differences.push(format!("another {or_times}tag or id prefix (entity type)"));
         }
         if changed & INCLUDES_DELETED != 0 {
             differences.push(format!("include_deleted = {}", self.0 & INCLUDES_DELETED != 0));
         }
         if differences.is_empty() { Ok(()) } else { Err(FilterMismatch(differences.join(" and "))) }
+    }
+
+    /// Whether the filter has a range of times.
+    #[must_use]
+    pub fn has_times(self) -> bool {
+        self.0 & HAS_TIMES != 0
     }
 
     fn slices(self) -> (u16, u16) {

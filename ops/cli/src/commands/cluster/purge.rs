@@ -131,8 +131,8 @@ pub async fn dry_run(options: &GlobalOptions) -> anyhow::Result<()> {
     let cairn = connect(options).await?;
     let request = PurgeRequest { cluster_id: cairn.cluster_id().await?.to_string(), dry_run: true, ..PurgeRequest::default() };
     let remains = Remains::from(cairn.cluster().purge(request).await.map_err(|error| match error {
-        // A node of 0.3.0 does not know `dry_run`, and misses the id of a real purge.
-        Error::Invalid { message } if message.starts_with("purge_id") => {
+        // A node of 0.3.0 does not know `dry_run`, and misses the id of a real purge. Later nodes accept this request.
+        Error::Invalid { .. } => {
             Error::Invalid { message: "this node has no dry run of a purge; upgrade all nodes of the cluster".into() }
         }
         error => error,

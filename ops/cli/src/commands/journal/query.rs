@@ -1,7 +1,7 @@
 //! `cairn journal query`: the events of many journals, with one offset to resume from.
 
 use cairn_client::{Error, Subscription, SubscriptionOffset};
-use cairn_machine::{TimeRange, Timestamp};
+use cairn_machine::{OffsetFilter, TimeRange, Timestamp};
 use clap::Args;
 use serde::Serialize;
 
@@ -86,7 +86,8 @@ pub async fn run(arguments: &QueryArguments, options: &GlobalOptions) -> anyhow:
         eprint_line(format_args!("cairn: --prefix is not a pattern; try it without the `*`"));
     }
     let error = ended.as_ref().err().and_then(|error| error.downcast_ref());
-    if matches!(error, Some(Error::Invalid { message }) if message.contains("time range")) {
+    let recorded = arguments.after.as_ref().and_then(SubscriptionOffset::filter);
+    if matches!(error, Some(Error::Invalid { .. })) && recorded.is_some_and(OffsetFilter::has_times) {
         eprint_line(format_args!("cairn: pass --since and --until as they were printed with the offset, not as an age"));
     }
     // After an error, the offset that was given is not repeated: it may be the cause.
