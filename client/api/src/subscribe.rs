@@ -80,7 +80,6 @@ impl TryFrom<v1::SubscribeRequest> for Subscribe {
 #[derive(Clone, Debug)]
 pub struct SubscribeCursor {
     offset: Offset,
-    filter: OffsetFilter,
     /// The indexes of the shards that are read.
     shards: Range<usize>,
     /// The newest position of each shard when the subscription opened.
@@ -123,12 +122,7 @@ impl SubscribeCursor {
         if !shards.contains(&usize::from(offset.next_shard.0)) {
             offset.next_shard = ShardId(shards.start as u16);
         }
-        Ok(Self { offset, filter, shards, opened_at: newest })
-    }
-
-    /// Sets whether further offsets record the filter, as they do at first. Release 0.2.0 cannot read those.
-    pub fn set_records_filter(&mut self, records: bool) {
-        self.offset.filter = records.then_some(self.filter);
+        Ok(Self { offset, shards, opened_at: newest })
     }
 
     /// The offset after all pages so far.

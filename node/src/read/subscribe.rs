@@ -25,16 +25,12 @@ use crate::access::Visible;
 use crate::core::{Core, Shard};
 use crate::error::rpc_error;
 
-/// Nodes from this state machine version on read offsets that record their filter.
-const FILTER_VERSION: u16 = 2;
-
-/// Opens a subscription. On return, the replicas of its shards are up to date. An old client gets offsets without a filter.
+/// Opens a subscription. On return, the replicas of its shards are up to date.
 pub(crate) async fn open(
     core: &Arc<Core>,
     request: v1::SubscribeRequest,
     visible: Visible,
     skipped: Skipped,
-    is_old_client: bool,
     deadline: Instant,
 ) -> Result<ResponseStream<v1::SubscribeResponse>, Failure> {
     let mut subscribe = Subscribe::try_from(request)?;
@@ -62,7 +58,6 @@ pub(crate) async fn open(
             watches: tailed.iter().map(|shard| shard.store().watch(filter.clone())).collect(),
             subscribe,
             visible,
-            is_old_client,
             cursor,
             sink: &mut sink,
             has_reported_caught_up: false,
@@ -110,7 +105,6 @@ struct Subscriber<'a> {
     subscribe: Subscribe,
     /// Includes the request's prefix.
     visible: Visible,
-    is_old_client: bool,
     cursor: SubscribeCursor,
     sink: &'a mut Sink<v1::SubscribeResponse>,
     has_reported_caught_up: bool,
@@ -126,7 +120,6 @@ struct Round {
 
 impl Subscriber<'_> {
     async fn run(&mut self, progress_due: &Notify) -> Result<(), End> {
-        self.choose_offset_version().await;
         loop {
             let mut round = Round::default();
             self.skip_unmatched();
@@ -168,15 +161,7 @@ impl Subscriber<'_> {
         self.cursor.skip(|position| watches.next().map_or(position, |watch| watch.skip(position)));
     }
 
-    /// The client may resume on any member, so all must be able to read its offsets.
-    async fn choose_offset_version(&mut self) {
-        let has_old_reader = self.is_old_client || self.shards[0].group.has_member_below(FILTER_VERSION).await;
-        self.cursor.set_records_filter(!has_old_reader);
-    }
-
     async fn report_progress(&mut self) -> Result<(), End> {
-        // A stream can outlast a rolling upgrade.
-        self.choose_offset_version().await;
         self.skip_unmatched();
         self.send(self.cursor.progress()).await
     }

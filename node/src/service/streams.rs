@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use cairn_api::v1::streams_server::Streams;
-use cairn_api::{OPEN_TIMEOUT_METADATA, Read, v1};
+use cairn_api::{Read, v1};
 use cairn_machine::Timestamp;
-use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Framed, authorized_read, caller, deadline, respond, respond_with_stream, save_snapshot};
@@ -39,9 +38,7 @@ impl Streams for StreamsService {
         let deadline = deadline(&self.core, request.metadata());
         let visible = caller(&self.core, &request).authorize_prefix(&request.get_ref().persistence_id_prefix);
         let skipped = caller(&self.core, &request).skipped(request.get_ref().include_skipped);
-        let is_old_client = is_rust_client_0_2(request.metadata());
-        let outcome =
-            async { subscribe::open(&self.core, request.into_inner(), visible?, skipped, is_old_client, deadline).await };
+        let outcome = async { subscribe::open(&self.core, request.into_inner(), visible?, skipped, deadline).await };
         respond_with_stream(&self.core, "Streams/Subscribe", outcome.await)
     }
 
@@ -61,10 +58,4 @@ impl Streams for StreamsService {
         let outcome = async { save_snapshot::save(&self.core, requests, &caller, routing?).await };
         respond(&self.core, "Streams/SaveSnapshot", outcome.await)
     }
-}
-
-/// That client decodes offsets, unlike all others. Later releases name themselves before tonic does.
-fn is_rust_client_0_2(metadata: &MetadataMap) -> bool {
-    metadata.contains_key(OPEN_TIMEOUT_METADATA)
-        && metadata.get("user-agent").is_some_and(|agent| agent.as_bytes().starts_with(b"tonic/"))
 }

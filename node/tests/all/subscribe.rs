@@ -1,19 +1,16 @@
 //! `Streams.Subscribe`: filters, offsets, fairness, atomic writes and the end of a stream.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use bytes::Bytes;
+use cairn_api::Offset;
 use cairn_api::v1::{self, Failure, Reason};
-use cairn_api::{OPEN_TIMEOUT_METADATA, Offset};
 use cairn_machine::{PersistenceId, Position, Slice};
-use cairn_node::internals::CairnStateMachine;
-use cairn_testkit::{Cluster, Disk, WAIT_MAX, client_of, event, eventually, reason, slow_elections, stored_event, with_metadata};
+use cairn_testkit::{Cluster, WAIT_MAX, client_of, event, eventually, reason, stored_event};
 use tonic::{Status, Streaming};
 use uuid::Uuid;
 
 use crate::read::{delete, streams, write};
-use crate::upgrade::outdate;
 
 const SHARDS: u16 = 4;
 
@@ -327,43 +324,11 @@ async fn offset_without_a_filter_suits_any_and_continues_with_one() {
 }
 
 #[tokio::test]
-async fn first_offset_of_a_new_cluster_has_a_filter_unless_the_client_cannot_read_it() {
+async fn first_offset_of_a_new_cluster_has_a_filter() {
     let cluster = Cluster::bootstrap(3, 1).await;
     let stream = eventually("it opens", async || open(&cluster, 1, current()).await.ok()).await;
     assert!(has_filter(&finish(stream).await[0].offset));
 
     let mut subscription = client_of(cluster.node(1)).await.subscribe().current().start();
     assert!(subscription.next().await.expect("reads").is_none() && subscription.offset().filter().is_some());
-
-    let as_rust_client_0_2 = || with_metadata(current(), OPEN_TIMEOUT_METADATA, "10S");
-    let stream = eventually("it opens", async || streams(&cluster, 1).subscribe(as_rust_client_0_2()).await.ok()).await;
-    assert!(!has_filter(&finish(stream.into_inner()).await[0].offset));
-}
-
-#[tokio::test]
-async fn offsets_have_no_filter_until_the_last_member_is_upgraded() {
-    let mut cluster = Cluster::of_members(3, 1, |_| Disk::memory(), slow_elections);
-    outdate(&mut cluster, 3, 1);
-    cluster.start_all().await;
-    cluster.all_ready().await;
-    // As after its own upgrade, node 1 knows nothing of the others.
-    cluster.stop(1).await;
-    cluster.start(1).await;
-    let first_offset = async |cluster: &Cluster| {
-        let stream = eventually("it opens", async || open(cluster, 1, current()).await.ok()).await;
-        finish(stream).await.remove(0).offset
-    };
-    assert!(!has_filter(&first_offset(&cluster).await));
-
-    cluster.stop(3).await;
-    let mut live = eventually("it opens", async || open(&cluster, 1, v1::SubscribeRequest::default()).await.ok()).await;
-    // The second message is a progress report, so pings have failed since.
-    for _ in 0..2 {
-        assert!(!has_filter(&next(&mut live).await.expect("reads").expect("is open").offset), "the node may come back old");
-    }
-    cluster.member(3).customize(|components| components.state_machine = Arc::new(CairnStateMachine));
-    cluster.start(3).await;
-    let has_switched = async || has_filter(&next(&mut live).await.expect("reads").expect("is open").offset).then_some(());
-    eventually("the open stream records its filter", has_switched).await;
-    assert!(has_filter(&first_offset(&cluster).await));
 }

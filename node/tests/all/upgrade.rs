@@ -29,7 +29,7 @@ impl StateMachine for Outdated {
 }
 
 /// Gives a node this state machine version from its next start. A cluster that has not started yet bootstraps as an earlier release.
-pub fn outdate(cluster: &mut Cluster, node: u64, version: u16) {
+fn outdate(cluster: &mut Cluster, node: u64, version: u16) {
     cluster.member(node).customize(move |components| components.state_machine = Arc::new(Outdated(version)));
     (1..=node).for_each(|node| cluster.member(node).customize(|components| components.initial_version = 1));
 }

@@ -5,19 +5,14 @@
 //! Invariant: on one leader, admitting a command of a new version and adding a member never overlap unless the one that comes
 //! second has checked the other.
 
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
+use std::sync::{Mutex, MutexGuard};
 
 use cairn_machine::{Command, FIRST_FINISHED_VERSION, NodeId};
-use futures::future::join_all;
 
 use super::Group;
 use super::membership::{POLL_INTERVAL, refused};
 use crate::error::MembersError;
 use crate::identity::NodeInfo;
-use crate::transport::peers::ping::Pinger;
-
-const FIRST_PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a command that needs a newer state machine version is not admitted. It was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -119,19 +114,6 @@ impl Group {
             passed.raised = passed.raised.max((self.term(), needed));
         }
         Ok(())
-    }
-
-    /// Whether a member had a state machine version below `needed` when it last responded. One that never did is taken to be new.
-    /// Members that were not pinged yet are pinged first, so the answer is also right just after a start.
-    pub async fn has_member_below(&self, needed: u16) -> bool {
-        let members = self.members_now();
-        let others: Vec<_> = members.all().filter(|member| member.node_id != self.node_id()).collect();
-        let unknown = others.iter().filter(|member| self.peers().pinged(member).is_none());
-        let mut pingers: Vec<_> = unknown.map(|member| (Pinger::new(Arc::clone(&self.inner.peers)), *member)).collect();
-        let pings: Vec<_> = pingers.iter_mut().map(|(pinger, member)| pinger.ping(member, FIRST_PING_TIMEOUT)).collect();
-        join_all(pings).await;
-        let versions = others.iter().filter_map(|member| self.peers().pinged(member)?.version);
-        versions.chain([self.store().supported_version()]).any(|version| version < needed)
     }
 
     /// Checks that a node can apply this shard's log. Hold the result until the node is a member.

@@ -19,7 +19,6 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use self::ping::Pinged;
 use crate::identity::{Identity, NodeInfo, Party};
 use crate::limits::{
     FIRST_REQUEST_TIMEOUT, PEER_MESSAGE_BYTES_MAX, RECONNECT_INTERVAL_MIN, REQUEST_TIMEOUT, RESOLVING_READ_MAX, UNREACHABLE_PAUSE,
@@ -167,8 +166,8 @@ pub struct Peers {
     links: Mutex<BTreeMap<String, Arc<PeerLink>>>,
     pub(crate) overrides: Overrides,
     clock: Option<Arc<dyn ClockExchange>>,
-    /// The state machine version of each member that was [pinged](ping::Pinger).
-    versions: Mutex<BTreeMap<Party, Pinged>>,
+    /// The state machine version of each member that responded to its last [ping](ping::Pinger).
+    versions: Mutex<BTreeMap<Party, Option<u16>>>,
 }
 
 impl Peers {
@@ -193,18 +192,11 @@ impl Peers {
 
     /// A member's state machine version, unless it failed to respond since. It may be restarting with another release.
     pub(crate) fn reported_version(&self, member: &NodeInfo) -> Option<u16> {
-        self.pinged(member).filter(|pinged| pinged.has_responded)?.version
-    }
-
-    /// What the pings of a member have shown, or `None` before the first.
-    pub(crate) fn pinged(&self, member: &NodeInfo) -> Option<Pinged> {
-        self.versions.lock().expect("lock is not poisoned").get(&Party::from(member)).copied()
+        *self.versions.lock().expect("lock is not poisoned").get(&Party::from(member))?
     }
 
     fn observe_version(&self, member: &NodeInfo, version: Option<u16>) {
-        let mut versions = self.versions.lock().expect("lock is not poisoned");
-        let pinged = versions.entry(member.into()).or_default();
-        *pinged = Pinged { version: version.or(pinged.version), has_responded: version.is_some() };
+        self.versions.lock().expect("lock is not poisoned").insert(member.into(), version);
     }
 
     /// Takes the clock in the response to a request that was `sent` to `member`.

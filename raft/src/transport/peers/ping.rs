@@ -16,15 +16,6 @@ use crate::identity::{NodeInfo, Party};
 use crate::proto;
 use crate::transport::wire::{missing, take_node};
 
-/// What the probes of a member have shown.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Pinged {
-    /// The state machine version in its last response.
-    pub(crate) version: Option<u16>,
-    /// Whether it responded to the last probe.
-    pub(crate) has_responded: bool,
-}
-
 /// Probes one member repeatedly.
 pub struct Pinger {
     peers: Arc<Peers>,
