@@ -4,7 +4,7 @@
 //! command had no effect and never will.
 
 use cairn_api::v1::{Failure, Reason};
-use cairn_machine::{Invalid, Refusal, SaveNumber, SequenceNumber, StoredEvent, TimeRange, TooMany, WriterEpoch, WriterId};
+use cairn_machine::{Invalid, Refusal, SaveNumber, SequenceNumber, TooMany, WriterEpoch, WriterId};
 
 use crate::offset::SubscriptionOffset;
 
@@ -245,14 +245,6 @@ impl From<Refusal> for Error {
 impl From<Invalid> for Error {
     fn from(invalid: Invalid) -> Self {
         Self::Invalid { message: invalid.to_string() }
-    }
-}
-
-/// A node before version 0.3 ignores a range of times.
-pub(crate) fn check_time(stored: &StoredEvent, times: TimeRange) -> Result<(), Error> {
-    match times.contains(stored.timestamp) {
-        true => Ok(()),
-        false => Err(Error::Invalid { message: "the node cannot select events by time; upgrade all nodes".to_owned() }),
     }
 }
 

@@ -81,7 +81,7 @@ pub(crate) fn optional<T: Default + PartialEq>(message: &str, value: Option<T>) 
 /// A handle for administering one consumer group. Returned by [`Cairn::group`](crate::Cairn::group).
 ///
 /// Every method but [`describe`](Self::describe) needs the role `admin`. Every method but [`create`](Self::create) fails with
-/// [`Error::NotFound`] if the group does not exist. All fail with [`Error::Invalid`] on a node of release 0.2.0, and on a
+/// [`Error::NotFound`] if the group does not exist. All fail with [`Error::Invalid`] on a
 /// [`MemoryCairn`](crate::memory::MemoryCairn).
 #[derive(Clone, Debug)]
 pub struct Group {

@@ -26,8 +26,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A handle for scans of many journals, repairs and the audit trail. Returned by [`Cairn::maintenance`](crate::Cairn::maintenance).
 ///
-/// The client's deadline applies to the start of a scan, which may then take any time. Dropping the future stops it. Nodes of release
-/// 0.2.0 and a [`MemoryCairn`](crate::memory::MemoryCairn) refuse it with [`Error::Invalid`].
+/// The client's deadline applies to the start of a scan, which may then take any time. Dropping the future stops it. A
+/// [`MemoryCairn`](crate::memory::MemoryCairn) refuses it with [`Error::Invalid`].
 #[derive(Clone, Debug)]
 pub struct Maintenance {
     client: Client,

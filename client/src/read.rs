@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 
 use crate::client::Client;
-use crate::error::{Error, check_time};
+use crate::error::Error;
 use crate::journal::Journal;
 use crate::replay::{ReplayEnd, bounds, number};
 use crate::routing::router::Target;
@@ -249,7 +249,6 @@ impl Cursor for ReadCursor {
         let mut events = Vec::with_capacity(message.events.len());
         for event in message.events {
             let mut stored = StoredEvent::try_from(event).map_err(Error::unreadable)?;
-            check_time(&stored, self.rest.times)?;
             if !self.has_started {
                 self.start(state, hidden_to);
             }

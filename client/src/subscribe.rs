@@ -9,12 +9,12 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use cairn_api::event::persistence_id;
 use cairn_api::{Offset, v1};
-use cairn_machine::{Invalid, PersistenceId, Position, StoredEvent, TimeRange, Timestamp};
+use cairn_machine::{Invalid, PersistenceId, Position, StoredEvent, Timestamp};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 
 use crate::client::Client;
-use crate::error::{Error, check_time};
+use crate::error::Error;
 use crate::limits::FOLLOW_IDLE_TIMEOUT;
 use crate::offset::SubscriptionOffset;
 use crate::routing::router::Target;
@@ -228,9 +228,6 @@ impl Cursor for SubscriptionCursor {
         }
         let events = message.events.into_iter().map(SubscribedEvent::read).collect::<Result<Vec<_>, _>>();
         let mut events = events.map_err(Error::unreadable)?;
-        let times =
-            TimeRange::between(self.rest.request.since_micros.map(Timestamp), self.rest.request.until_micros.map(Timestamp));
-        events.iter().try_for_each(|event| check_time(&event.stored, times))?;
         if self.is_continued_by(events.first()).map_err(Error::unreadable)? {
             self.held.append(&mut events);
             std::mem::swap(&mut self.held, &mut events);

@@ -48,10 +48,6 @@ public sealed class LineageTests
         Assert.Equal(9, lineage.PositionOf(lineage.OffsetAt(9)));
     }
 
-    [Fact]
-    public void Node_that_cannot_name_its_ancestors_is_refused() =>
-        Assert.Throws<NotSupportedException>(() => new Lineage(new Wire.StatusResponse { Version = "0.2.0" }));
-
     private static Lineage Of(string clusterId, params (string Id, long Fork)[] ancestors) => new(new Wire.StatusResponse
     {
         ClusterId = clusterId,

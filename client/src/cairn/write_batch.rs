@@ -51,8 +51,7 @@ impl Cairn {
     }
 
     /// Like [`Cairn::write_batch`], but can give each event its original time and writer, and store events as deleted. An origin
-    /// counts toward the size of its write. Origins need the `import` grant, and marks the `delete` grant. After the first write with
-    /// either, no node before version 0.3 can be a member.
+    /// counts toward the size of its write. Origins need the `import` grant, and marks the `delete` grant.
     ///
     /// # Errors
     ///

@@ -87,7 +87,7 @@ impl Node {
     ) -> Result<Arc<Self>, Error> {
         let host_and_port = &address.host_and_port;
         let endpoint = Endpoint::from_shared(format!("http://{host_and_port}"))
-            // Nodes tell this client from that of 0.2.0 by its user agent.
+            // Without this, a node of 0.3.0 would send offsets that record no filter.
             .and_then(|endpoint| endpoint.user_agent(concat!("cairn-client/", env!("CARGO_PKG_VERSION"))))
             .map_err(|error| Error::Invalid { message: format!("address {host_and_port:?}: {error}") })?
             .max_frame_size(FRAME_BYTES)

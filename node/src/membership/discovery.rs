@@ -41,9 +41,6 @@ use crate::error::{IdentityError, StartError};
 use crate::settings::{Addresses, Problem, Settings};
 use candidate::{Candidacy, Corruption, Origin};
 
-/// What an unset `cluster.shards` means to version 0.2, which neither sends its count to a joining node nor adopts another's.
-const SHARDS_DEFAULT_0_2: u16 = 2;
-
 /// Starts a node whose identity the settings and the locked directory agree on.
 pub(crate) type StartMember<T> =
     Box<dyn Fn(Settings, Identity, Arc<dyn DirLock>) -> BoxFuture<'static, Result<T, StartError>> + Send + Sync>;

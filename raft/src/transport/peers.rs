@@ -432,7 +432,7 @@ pub struct PeerCall {
     pub cluster_id: uuid::Uuid,
     /// Whether it is for a member that the caller expects at this address. A probe of a joining node names no recipient.
     pub is_for_member: bool,
-    /// The cluster's shard count, if the call names no recipient. Version 0.2 omits it.
+    /// The cluster's shard count, if the call names no recipient.
     pub shards: Option<u16>,
 }
 
@@ -476,7 +476,7 @@ pub(crate) fn put_probe_response(response: &ProbeResponse, process_id: u64) -> p
 }
 
 fn version_in(reply: &proto::HelloReply) -> u16 {
-    u16::try_from(reply.state_machine_version).unwrap_or(u16::MAX).max(1)
+    u16::try_from(reply.state_machine_version).unwrap_or(u16::MAX)
 }
 
 /// Adds the root cause to tonic's bare "transport error".

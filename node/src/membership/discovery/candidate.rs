@@ -22,12 +22,12 @@ use tonic::service::InterceptorLayer;
 use tonic::transport::Server;
 use uuid::Uuid;
 
+use super::Waiting;
 use super::candidate_service::{CallingCluster, CandidateService};
 use super::client::{Peer, Phase, describe};
 use super::joining::ANNOUNCE_INTERVAL;
 use super::survey::{PeerStates, REPLACE_REMEDY, Step, Survey, shards_of_new_cluster};
 use super::wire::{MESSAGE_BYTES_MAX, put_node};
-use super::{SHARDS_DEFAULT_0_2, Waiting};
 use crate::core::components::{Components, DiscoveryRules};
 use crate::core::{CoreSlot, WaitReason};
 use crate::data_dir::candidate::{self, Candidate, Past};
@@ -41,7 +41,7 @@ use crate::network::proto::{DiscoverRequest, DiscoverResponse, JoinRequest, Stat
 use crate::ports::Ports;
 use crate::ports::http::Probes;
 use crate::runtime::resources::{Resources, StartupGuard};
-use crate::settings::{Settings, is_loopback};
+use crate::settings::{SHARDS_DEFAULT, Settings, is_loopback};
 use crate::telemetry::metrics::Metrics;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -200,7 +200,7 @@ impl Candidacy<'_> {
             cluster_name: cluster_name.clone(),
             state: if is_empty { State::Empty } else { State::Joining }.into(),
             node: Some(put_node(&own)),
-            shards: self.own_shards().unwrap_or(SHARDS_DEFAULT_0_2).into(),
+            shards: self.own_shards().unwrap_or(SHARDS_DEFAULT).into(),
             adopts_shards: self.own_shards().is_none(),
             peers: listed.clone(),
             ..DiscoverResponse::default()
@@ -292,13 +292,14 @@ impl Candidacy<'_> {
     /// A node that an operator adds learns the cluster's id and shard count from the probe that begins the change.
     fn await_operator(&self, poller: &Poller, called_by: Option<CallingCluster>) -> Result<Outcome, String> {
         let NodeInfo { node_id, instance_id, ref peer_address, .. } = poller.own;
-        let cluster = called_by.ok_or_else(|| {
+        let cluster = called_by.and_then(|cluster| Some((cluster.id, self.own_shards().or(cluster.shards)?)));
+        let (cluster_id, shards) = cluster.ok_or_else(|| {
             format!(
                 "waiting to be added: run `cairn cluster add {peer_address}`, or `cairn cluster replace OLD_ID {peer_address}`"
             )
         })?;
-        let identity = Identity { cluster_id: cluster.id, node_id, instance_id };
-        Ok(Outcome { record: Record { identity, shards: self.own_shards().unwrap_or(cluster.shards) }, founders: Vec::new() })
+        let identity = Identity { cluster_id, node_id, instance_id };
+        Ok(Outcome { record: Record { identity, shards }, founders: Vec::new() })
     }
 
     /// The shard count in the settings, or else that of an unfinished bootstrap. `None` if the node adopts any.

@@ -10,7 +10,6 @@ use tonic::service::Interceptor;
 use tonic::{Request, Response, Status};
 use uuid::Uuid;
 
-use super::SHARDS_DEFAULT_0_2;
 use super::candidate::Mode;
 use crate::data_dir::cluster_id::is_named;
 use crate::network::proto::discovery_server::Discovery;
@@ -38,8 +37,8 @@ struct Shared {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CallingCluster {
     pub id: Uuid,
-    /// Its shard count, if the call was the probe of a joining node. For version 0.2 it is a guess, which the member checks.
-    pub shards: u16,
+    /// Its shard count, if the call was the probe of a joining node.
+    pub shards: Option<u16>,
 }
 
 #[derive(Clone)]
@@ -93,7 +92,7 @@ impl CandidateService {
 impl Interceptor for CandidateService {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
         let Some(PeerCall { cluster_id, is_for_member, shards }) = PeerCall::of(request.metadata()) else { return Ok(request) };
-        let cluster = CallingCluster { id: cluster_id, shards: shards.unwrap_or(SHARDS_DEFAULT_0_2) };
+        let cluster = CallingCluster { id: cluster_id, shards };
         let is_own_cluster = is_named(cluster_id, self.name);
         Err(match (self.mode, is_for_member) {
             (Mode::Founders, true) if is_own_cluster => {
@@ -148,9 +147,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn probe_without_a_valid_shard_count_means_the_default_of_version_0_2() {
+    fn only_a_valid_shard_count_is_learned_from_a_probe() {
         let id = Uuid::from_u128(7);
-        for (sent, shards) in [(Some("1"), 1), (Some("8"), 8), (None, 2), (Some("0"), 2), (Some("128"), 2)] {
+        for (sent, shards) in [(Some("1"), Some(1)), (Some("8"), Some(8)), (None, None), (Some("0"), None), (Some("128"), None)] {
             let mut probe = Request::new(());
             probe.metadata_mut().insert("cairn-cluster-id", id.to_string().parse().expect("is ASCII"));
             if let Some(sent) = sent {

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use std::iter::Peekable;
 
 use anyhow::Context;
-use cairn_client::{Error, ImportedWrite, SourceOffsets, Write};
+use cairn_client::{ImportedWrite, SourceOffsets, Write};
 use cairn_machine::limits::PIPELINE_MESSAGE_REQUESTS_MAX;
 use cairn_machine::{DeleteMarks, PersistenceId, Position, Refusal, Slice, WriteOutcome};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -16,7 +16,6 @@ use futures::{StreamExt, TryStreamExt, stream};
 use super::delete::Deleter;
 use super::plan::{Plan, PlannedWrite};
 use super::{InputDeletion, InputWrite, Run, key_of};
-use crate::exit::{Exit, ExitError};
 
 /// A costlier request could be overtaken, so it is sent alone. See [`cairn_client::Cairn::write_batch`].
 const REQUEST_COST_MAX: usize = 16 * 1024;
@@ -85,10 +84,6 @@ impl<'a> Store<'a> {
             let Batch { requests, counts } = self.take_batch(&mut writes, requests_max);
             requests.iter().for_each(|request| self.run.observer.sent(&request.write));
             let replies = self.run.cairn.import_batch(&requests).await;
-            if matches!(&replies, Err(Error::Invalid { message }) if message.contains("unknown to this node")) {
-                let message = "a node before version 0.3 cannot import original times or deleted events; upgrade all nodes";
-                return Err(ExitError::new(Exit::Rejected, message).into());
-            }
             let replies = replies.with_context(|| format!("write {:?}", requests[0].write.persistence_id))?;
             let mut counts = counts.into_iter();
             for (ImportedWrite { write, .. }, reply) in requests.iter().zip(&replies) {

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::sync::Arc;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use cairn_client::{Error, Listing, Replay};
 use cairn_machine::{PersistenceId, SequenceNumber, ShardId, StoredEvent, TimeRange, Timestamp};
 use futures::{FutureExt, Stream, TryFutureExt, TryStreamExt};
@@ -165,8 +165,8 @@ impl<'a> Events<'a> {
     }
 }
 
-/// The first and the last exported sequence number of each journal.
-type Ranges = BTreeMap<u128, (SequenceNumber, SequenceNumber)>;
+/// The last exported sequence number of each journal.
+type LastNumbers = BTreeMap<u128, SequenceNumber>;
 
 async fn by_position(source: &Source, selection: Selection<'_>, writer: &mut LineWriter<'_>) -> Result<()> {
     let (count, mut shards) = (source.shards().await?, Vec::new());
@@ -180,13 +180,13 @@ async fn by_position(source: &Source, selection: Selection<'_>, writer: &mut Lin
         let mut events = request.since(selection.times.since).until(selection.times.until).current().start();
         shards.push((events.next().await?, events));
     }
-    let mut exported = Ranges::new();
+    let mut exported = LastNumbers::new();
     while let Some((_, (next, events))) =
         shards.iter_mut().filter_map(|shard| Some((shard.0.as_ref()?.stored.timestamp, shard))).min_by_key(|(time, _)| *time)
     {
         let first = next.as_ref().expect("it has a time");
         let (id, write, number) = (first.persistence_id.clone(), first.stored.write_first, first.stored.event.sequence_number);
-        let (_, last) = exported.entry(key_of(&id)).or_insert((number, number));
+        let last = exported.entry(key_of(&id)).or_insert(number);
         while let Some(event) = next.take_if(|event| event.stored.write_first == write && event.persistence_id == id) {
             *last = event.stored.event.sequence_number;
             writer.write(&id, event.stored)?;
@@ -198,18 +198,16 @@ async fn by_position(source: &Source, selection: Selection<'_>, writer: &mut Lin
 
 /// Writes the deletion marks. If they cover all that was exported of a journal, its later events come first. A durable state that
 /// is updated during the export would otherwise be lost.
-async fn write_marks(source: &Source, selection: Selection<'_>, exported: &Ranges, writer: &mut LineWriter<'_>) -> Result<()> {
+async fn write_marks(
+    source: &Source,
+    selection: Selection<'_>,
+    exported: &LastNumbers,
+    writer: &mut LineWriter<'_>,
+) -> Result<()> {
     let (mut journals, all) = (source.journals(selection.prefix), selection.range());
     while let Some(listing) = journals.next().await? {
         let (id, known) = (&listing.persistence_id, &listing.known);
-        let (first, last) = exported.get(&key_of(id)).copied().unwrap_or_default();
-        if known.removed_to < known.deleted_to && known.deleted_to < first {
-            let omitted = source.replay(id, Range { to: known.deleted_to, ..all }).next().await?;
-            ensure!(
-                omitted.is_none(),
-                "a node before version 0.3 left out the deleted events of {id:?}; upgrade it, or use --order id"
-            );
-        }
+        let last = exported.get(&key_of(id)).copied().unwrap_or_default();
         if known.deleted_to.0 > 0 && known.deleted_to >= last && known.highest > last.max(known.removed_to) {
             Events::start(source, listing, Range { from: SequenceNumber(last.0 + 1), ..all }).await?.write_all(writer).await?;
         } else if known.highest > last.max(known.removed_to) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use cairn_machine::NodeId;
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::group::Group;
 use crate::limits::FIRST_REQUEST_TIMEOUT;
@@ -100,11 +100,7 @@ async fn request(group: &Group, renews: bool) -> Result<Instant, String> {
         let rpc = |mut client: PeerClient<_>, request| async move { client.repair_lease(request).await };
         group.peers().call_member(&leader, FIRST_REQUEST_TIMEOUT, proto::RepairLeaseRequest { renews }, rpc).await.map(drop)
     };
-    match outcome {
-        // A leader of version 0.2 keeps no lease, and a rolling upgrade waits for this repair.
-        Err(status) if status.code() != Code::Unimplemented => Err(status.message().to_owned()),
-        _ => Ok(until),
-    }
+    outcome.map(|()| until).map_err(|status| status.message().to_owned())
 }
 
 #[cfg(test)]

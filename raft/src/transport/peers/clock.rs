@@ -19,7 +19,7 @@ pub struct ClockReport {
 }
 
 impl ClockReport {
-    /// Decodes the two fields of a response. `None` if they are absent, as in a vote of version 0.2.
+    /// Decodes the two fields of a response. `None` if the responder exchanges no clocks.
     pub(crate) fn take(own_micros: Option<i64>, confirmed_micros: Option<i64>) -> Option<Self> {
         Some(Self { own: Timestamp(own_micros?), confirmed: confirmed_micros.map(Timestamp) })
     }

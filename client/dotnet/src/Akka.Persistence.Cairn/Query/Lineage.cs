@@ -21,10 +21,6 @@ internal sealed class Lineage
 
     public Lineage(Wire.StatusResponse status)
     {
-        if (status.Version.StartsWith("0.2.", StringComparison.Ordinal))
-        {
-            throw new NotSupportedException($"Node {status.NodeId} runs Cairn {status.Version}, and queries need 0.3; upgrade every node");
-        }
         var ancestors = status.ShardStates[0].Ancestors;
         Shards = (int)status.Shards;
         _prefix = Prefix(ancestors.Count, status.ClusterId);
