@@ -1,11 +1,9 @@
 //! State shared by all services of a node: its shards and limits, and the path by which reads reach a shard.
 
-pub(crate) mod audit;
 pub(crate) mod components;
 pub(crate) mod coordinators;
 pub(crate) mod dispatch;
 pub(crate) mod log_holds;
-pub(crate) mod purge;
 mod shard;
 pub(crate) mod status;
 mod timings;
@@ -37,7 +35,6 @@ use crate::telemetry::metrics::Metrics;
 use crate::telemetry::process::Process;
 use crate::write::forwarding::Channels;
 use log_holds::Holds;
-use purge::Purges;
 use status::PeerHealth;
 
 use shard::time_until;
@@ -76,7 +73,6 @@ pub(crate) struct Core {
     pub random: Mutex<StdRng>,
     pub metrics: Metrics,
     pub backup_holds: Holds,
-    pub purges: Purges,
     pub coordinators: coordinators::Mailbox,
     pub disk: watch::Receiver<DiskState>,
     pub peer_health: PeerHealth,

@@ -10,6 +10,7 @@
 //! - Every queue, stream, wait and retry is bounded. Every limit is checked before a command is proposed.
 
 mod access;
+mod audit;
 mod backup;
 mod console;
 mod consume;

@@ -387,7 +387,7 @@ async fn start(
     let is_joining = discovers && candidate::is_joining(&*components.fs, &dir).await.map_err(unusable)?;
     let wait_reason = WaitReason::new(is_joining.then_some("catching up, to become a voter"));
 
-    let core_slot = CoreSlot::default();
+    let (core_slot, purges) = (CoreSlot::default(), Arc::default());
     let probes = Probes {
         metrics: metrics.clone(),
         readiness: readiness.clone(),
@@ -428,6 +428,7 @@ async fn start(
         recovery: &recovery,
         disk: &local_disk,
         core: &core_slot,
+        purges: &purges,
         connector: &connector,
     };
     let opening = startup::open(opening, peer, random);
@@ -458,7 +459,6 @@ async fn start(
         console_key,
         listen_address: addresses.client.clone(),
         random: Mutex::new(request_random),
-        purges: crate::core::purge::Purges::default(),
         identity,
         own: groups.descriptor().node.clone(),
         groups: Arc::clone(&groups),
@@ -482,6 +482,7 @@ async fn start(
     core_slot.get_or_init(|| Arc::downgrade(&core));
     let background = Background {
         core: &core,
+        purges: &purges,
         components: &components,
         dir: &dir,
         readiness: readiness_sender,
@@ -495,7 +496,7 @@ async fn start(
     }
     let client_threads = core.settings.limits.client_threads.unwrap_or(0);
     let threads = ClientThreads::start(client_threads).map_err(StartError::ClientThreads)?;
-    server::spawn(client, Arc::clone(&core), readiness, threads, &resources);
+    server::spawn(client, Arc::clone(&core), purges, readiness, threads, &resources);
     groups.set_serves(true);
     tracing::info!(
         node = %identity.node_id,

@@ -14,8 +14,8 @@ use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 use tonic::{Code, Request, Response, Status};
 
 use crate::access::{Access, Caller};
+use crate::audit::Author;
 use crate::core::Core;
-use crate::core::audit::Author;
 use crate::limits::memory::{ResponseStream, framed_response};
 use crate::write::forwarding::Routing;
 use crate::write::outcome::Outcome;

@@ -10,7 +10,7 @@ use cairn_machine::{AuditKey, PersistenceId, Timestamp};
 use prost::Message;
 use tokio::time::Instant;
 
-use crate::core::audit::{Author, CLUSTER_KEY};
+use crate::audit::{Author, CLUSTER_KEY};
 use crate::core::{Core, Shard};
 use crate::error::rpc_error;
 use crate::maintenance::upgrade::UPGRADE_ACTION;

@@ -7,7 +7,7 @@ use cairn_api::v1::{self, Failure, Reason};
 
 use super::{Frame, Visit, format, render};
 use crate::access::HIDDEN_ID;
-use crate::core::audit;
+use crate::audit;
 
 const PAGE_ENTRIES: u32 = 100;
 

@@ -16,8 +16,8 @@ use super::journal_pages::JournalPages;
 use super::usage::Usage;
 use super::{Progress, catch_up, is_present_state, stored_events};
 use crate::access::Visible;
+use crate::audit::time_text;
 use crate::consume::unacknowledged::Unacknowledged;
-use crate::core::audit::time_text;
 use crate::core::{Core, Shard};
 
 /// Enough for the deletions to share log entries.

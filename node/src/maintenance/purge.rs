@@ -1,5 +1,7 @@
 //! The steps of a purge: catch up, rewrite each shard's state store, purge each shard's log, and replace the WAL's files.
 
+mod queue;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +21,7 @@ use super::remains;
 use crate::consume::error_texts;
 use crate::core::{Core, Shard};
 use crate::data_dir::old_files;
+pub(crate) use queue::Purges;
 
 /// A replica must catch up, or at least make progress, within this time.
 const CATCH_UP_STALL_MAX: Duration = Duration::from_secs(30);
@@ -37,6 +40,7 @@ const OTHER_STEPS: u32 = 3;
 /// Runs this node's purges.
 pub(crate) struct Worker {
     pub core: Arc<Core>,
+    pub purges: Arc<Purges>,
     pub log: Log,
     pub fs: Arc<dyn Fs>,
     pub store_dir: PathBuf,
@@ -45,7 +49,7 @@ pub(crate) struct Worker {
 impl Worker {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
-        let (purges, steps) = (&self.core.purges, u32::from(self.core.settings.cluster.shard_count()) + OTHER_STEPS);
+        let (purges, steps) = (&self.purges, u32::from(self.core.settings.cluster.shard_count()) + OTHER_STEPS);
         loop {
             let purge_id = purges.next().await;
             tracing::info!(purge_id, "started a purge");
@@ -116,7 +120,7 @@ impl Worker {
             self.until_done(shard, || store.purge_rows()).await?;
             self.until_done(shard, || store.purge_files()).await?;
             if store.installs() == Some(installs) {
-                self.core.purges.update(|purge| purge.installs.push(installs));
+                self.purges.update(|purge| purge.installs.push(installs));
                 return Ok(());
             }
         }
@@ -160,11 +164,11 @@ impl Worker {
     }
 
     fn describe(&self, detail: String) {
-        self.core.purges.update(|purge| purge.progress.detail = detail);
+        self.purges.update(|purge| purge.progress.detail = detail);
     }
 
     fn advance(&self, detail: String) {
-        self.core.purges.update(|purge| purge.progress.steps_done += 1);
+        self.purges.update(|purge| purge.progress.steps_done += 1);
         self.describe(detail);
     }
 }

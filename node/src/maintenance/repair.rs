@@ -18,9 +18,9 @@ use tokio::time::Instant;
 
 use super::is_present_state;
 use crate::access::sha256_hex;
+use crate::audit::{self, Author};
 use crate::consume::undeleted::groups_that_may_lack;
 use crate::core::Core;
-use crate::core::audit::{self, Author};
 use crate::error::rpc_error::from_store_error;
 use crate::network::proto::RecordResponse;
 use crate::write::forwarding::Routing;

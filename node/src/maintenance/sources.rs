@@ -16,8 +16,8 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::Instant;
 
 use super::catch_up;
+use crate::audit::{Author, time_text};
 use crate::core::Core;
-use crate::core::audit::{Author, time_text};
 use crate::error::rpc_error;
 use crate::network::proto::RecordResponse;
 

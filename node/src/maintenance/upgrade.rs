@@ -5,7 +5,7 @@ use cairn_machine::{Command, FinishUpgrade, PersistenceId, STATE_MACHINE_VERSION
 use tokio::time::Instant;
 
 use super::catch_up;
-use crate::core::audit::Author;
+use crate::audit::Author;
 use crate::core::{Core, Shard};
 use crate::network::proto::RecordResponse;
 use crate::write::forwarding::Routing;

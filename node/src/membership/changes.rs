@@ -28,7 +28,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::core::audit::Author;
+use crate::audit::Author;
 use crate::core::{Core, Shard};
 use crate::error::rpc_error;
 use disk_check::check_free_space;

@@ -28,6 +28,7 @@ use crate::data_dir::owner::{self, Marks};
 use crate::data_dir::{cluster_name, founders, log_dir, peer_hints, quarantine};
 use crate::error::{Failed, StartError, rpc_error};
 use crate::limits::disk_space::LocalDisk;
+use crate::maintenance::purge::Purges;
 use crate::membership::discovery::service::MemberService;
 use crate::network::{Acceptor, keep_serving};
 use crate::runtime::clock::ClusterClock;
@@ -60,6 +61,7 @@ pub(crate) struct Opening<'a> {
     pub recovery: &'a Recovery,
     pub disk: &'a LocalDisk,
     pub core: &'a CoreSlot,
+    pub purges: &'a Arc<Purges>,
     pub connector: &'a Arc<dyn PeerConnector>,
 }
 
@@ -315,7 +317,7 @@ fn advertised(set: &str, listen: &str, real: &str) -> String {
 fn serve_peers(port: Acceptor, groups: &Arc<Groups>, founders: &[NodeInfo], opening: &Opening<'_>) {
     let (core, resources) = (opening.core, opening.resources);
     let service = PeerService::new(Arc::clone(groups), Some(opening.clock.clone()));
-    let forwarding = forwarding::routes(service.clone(), Arc::clone(core));
+    let forwarding = forwarding::routes(service.clone(), Arc::clone(core), Arc::clone(opening.purges));
     let routes = backup::peers::add_to(forwarding, service.clone(), Arc::clone(core));
     let (name, connector) = (&opening.settings.discovery.cluster_name, Arc::clone(opening.connector));
     let routes = MemberService::new(name, groups.descriptor(), founders, connector, Arc::clone(core)).add_to(routes);

@@ -25,6 +25,7 @@ use crate::runtime::resources::Resources;
 /// Inputs of the background tasks.
 pub(crate) struct Background<'a> {
     pub core: &'a Arc<Core>,
+    pub purges: &'a Arc<purge::Purges>,
     pub components: &'a Components,
     pub dir: &'a Path,
     pub readiness: watch::Sender<Vec<NotReady>>,
@@ -37,7 +38,7 @@ impl Background<'_> {
     pub(crate) fn spawn(self, resources: &Resources) {
         let log = resources.log.get().expect("the WAL is open").clone();
         let (core, fs) = (Arc::clone(self.core), Arc::clone(&self.components.fs));
-        let purges = purge::Worker { core, log, fs, store_dir: store_dir(self.dir) };
+        let purges = purge::Worker { core, purges: Arc::clone(self.purges), log, fs, store_dir: store_dir(self.dir) };
         self.tasks().into_iter().for_each(|task| resources.spawn(task));
         resources.spawn(purges.run().boxed());
     }

@@ -15,9 +15,10 @@ use tonic::{Request, Response, Status};
 
 use super::{author, caller, deadline, respond};
 use crate::access::HIDDEN_ID;
+use crate::audit::Author;
 use crate::core::Core;
-use crate::core::audit::Author;
-use crate::core::status::{member, nodes, status};
+use crate::core::status::{member, status};
+use crate::maintenance::purge::Purges;
 use crate::maintenance::{catch_up, remains, upgrade};
 use crate::membership::changes::Changes;
 
@@ -25,12 +26,13 @@ use crate::membership::changes::Changes;
 pub(crate) struct ClusterService {
     pub core: Arc<Core>,
     pub changes: Arc<Changes>,
+    pub purges: Arc<Purges>,
 }
 
 impl ClusterService {
-    pub(crate) fn new(core: Arc<Core>) -> Self {
+    pub(crate) fn new(core: Arc<Core>, purges: Arc<Purges>) -> Self {
         let changes = Arc::new(Changes::new(Arc::clone(&core)));
-        Self { core, changes }
+        Self { core, changes, purges }
     }
 }
 
@@ -104,7 +106,8 @@ impl Erasure for ClusterService {
         let (caller, deadline) = (caller(&self.core, &request), deadline(&self.core, request.metadata()));
         let outcome = async {
             let grants = caller.grants()?;
-            let mut response = purge(&self.core, author(&self.core, &request)?, request.into_inner(), deadline).await?;
+            let mut response =
+                purge(&self.core, &self.purges, author(&self.core, &request)?, request.into_inner(), deadline).await?;
             let uploads = response.uploads.iter_mut().map(|upload| &mut upload.persistence_id);
             let ids = uploads.chain(response.deleted_events.iter_mut().map(|deleted| &mut deleted.persistence_id));
             let ids = ids.chain(response.first_skipped_events.iter_mut().map(|skipped| &mut skipped.persistence_id));
@@ -116,7 +119,13 @@ impl Erasure for ClusterService {
     }
 }
 
-async fn purge(core: &Core, author: Author, request: PurgeRequest, deadline: Instant) -> Result<PurgeResponse, Failure> {
+async fn purge(
+    core: &Core,
+    purges: &Purges,
+    author: Author,
+    request: PurgeRequest,
+    deadline: Instant,
+) -> Result<PurgeResponse, Failure> {
     if (request.purge_id == 0) != request.dry_run {
         return Err(Failure::new(Reason::Invalid, "purge_id: must be a random number other than 0, and 0 in a dry run"));
     }
@@ -128,16 +137,11 @@ async fn purge(core: &Core, author: Author, request: PurgeRequest, deadline: Ins
         catch_up(core, deadline).await?;
         return remains::list(core).await;
     }
-    if core.purges.is_first_request(request.purge_id) {
+    if purges.is_first_request(request.purge_id) {
         author.record(core, "cluster purge", "", &format!("started purge {:016x}", request.purge_id)).await;
     }
     match NodeId(request.node_id) {
-        own if own == core.own.node_id => purge_here(core, request.purge_id),
+        own if own == core.own.node_id => purges.poll(core, request.purge_id),
         other => core.forwarding.purge(&member(core, other)?, request).await,
     }
-}
-
-/// Starts or polls a purge of this node.
-pub(crate) fn purge_here(core: &Core, purge_id: u64) -> Result<PurgeResponse, Failure> {
-    Ok(PurgeResponse { nodes: nodes(&core.statuses()), ..core.purges.poll(purge_id, &core.shards)? })
 }

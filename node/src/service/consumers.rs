@@ -12,9 +12,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{Framed, author, caller, deadline, respond, respond_with_stream};
 use crate::access::Caller;
+use crate::audit::time_text;
 use crate::consume::{groups, undeleted};
 use crate::core::Core;
-use crate::core::audit::time_text;
 use crate::error::rpc_error;
 use crate::limits::memory::{Requests, ResponseStream, requests_of};
 use crate::network::proto::group_request::Action;

@@ -16,12 +16,12 @@ use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::cluster::purge_here;
 use crate::consume::groups;
 use crate::core::CoreSlot;
 use crate::core::dispatch::{self, OUTCOMES_MAX};
 use crate::core::{Core, Shard, status};
 use crate::error::rpc_error;
+use crate::maintenance::purge::Purges;
 use crate::network::proto::forwarding_server::{Forwarding, ForwardingServer};
 use crate::network::proto::{
     CommandResponse, EncodedBatch, ForwardRequest, ForwardResponse, GroupRequest, GroupResponse, MemberRequest, Timings,
@@ -37,14 +37,15 @@ const LARGE_BYTES: usize = 32 * 1024;
 type NewestStream = Arc<Mutex<u64>>;
 
 /// The forwarding service, to be served beside `peers`.
-pub(crate) fn routes(peers: PeerService, core: CoreSlot) -> Routes {
-    let service = ForwardingService { peers, core, newest: Mutex::default() };
+pub(crate) fn routes(peers: PeerService, core: CoreSlot, purges: Arc<Purges>) -> Routes {
+    let service = ForwardingService { peers, core, purges, newest: Mutex::default() };
     Routes::new(ForwardingServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX))
 }
 
 struct ForwardingService {
     peers: PeerService,
     core: CoreSlot,
+    purges: Arc<Purges>,
     newest: Mutex<BTreeMap<(NodeId, ShardId), NewestStream>>,
 }
 
@@ -109,7 +110,7 @@ impl Forwarding for ForwardingService {
 
     async fn purge(&self, request: Request<PurgeRequest>) -> Result<Response<PurgeResponse>, Status> {
         self.peers.caller(request.metadata())?;
-        Ok(Response::new(purge_here(&*self.core()?, request.get_ref().purge_id)?))
+        Ok(Response::new(self.purges.poll(&*self.core()?, request.get_ref().purge_id)?))
     }
 
     async fn timings(&self, request: Request<StatusRequest>) -> Result<Response<Timings>, Status> {

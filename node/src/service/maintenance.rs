@@ -14,7 +14,8 @@ use tonic::{Request, Response, Status};
 
 use super::{Framed, author, caller, deadline, respond, respond_with_stream};
 use crate::access::Access;
-use crate::core::{Core, audit};
+use crate::audit;
+use crate::core::Core;
 use crate::error::rpc_error;
 use crate::maintenance::prune::Prune;
 use crate::maintenance::repair::Call;

@@ -36,6 +36,7 @@ use crate::access::{AccessLayer, Rechecked};
 use crate::core::Core;
 use crate::error::rpc_error;
 use crate::limits::memory::{BudgetLayer, MeteredConnection};
+use crate::maintenance::purge::Purges;
 use crate::network::{Acceptor, keep_serving};
 use crate::runtime::client_threads::ClientThreads;
 use crate::runtime::resources::Resources;
@@ -66,6 +67,7 @@ fn streams_per_connection_max(limits: &LimitSettings) -> u32 {
 pub(crate) fn spawn(
     mut port: Acceptor,
     core: Arc<Core>,
+    purges: Arc<Purges>,
     readiness: watch::Receiver<Vec<NotReady>>,
     threads: ClientThreads,
     resources: &Resources,
@@ -95,7 +97,7 @@ pub(crate) fn spawn(
         .layer(BudgetLayer)
         .layer(tower::layer::layer_fn(Rechecked))
         .layer(MapResponseLayer::new(with_reason));
-    let cluster = ClusterService::new(Arc::clone(&core));
+    let cluster = ClusterService::new(Arc::clone(&core), purges);
     let router = server
         .add_service(health)
         // Many tools know only the older version of the protocol.

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use super::join_check::probe_at;
 use super::steps::Steps;
 use super::{Changes, Entry, refresh_members, unsafe_change};
-use crate::core::audit::Author;
+use crate::audit::Author;
 use crate::core::status::member;
 use crate::core::{Core, Shard};
 use crate::settings::is_loopback;

@@ -20,8 +20,8 @@ use super::join_check::{
 };
 use super::steps::Steps;
 use super::{Changes, add_learner_everywhere, await_failure_detection, refresh_members, unsafe_change};
+use crate::audit::Author;
 use crate::core::Core;
-use crate::core::audit::Author;
 
 const REJOIN_REMEDY: &str = "to add it again, stop it and empty its data directory";
 

@@ -1,6 +1,6 @@
 //! Purges: erasure of deleted data from this node's files, on an operator's request.
 //!
-//! A purge may take hours, so it runs in a [background task](crate::maintenance::purge) and the caller polls it by id. This module is the queue.
+//! A purge may take hours, so it runs in a [background task](super::Worker) and the caller polls it by id. This module is the queue.
 //! It is kept in memory only: after a restart, the next poll starts the purge again.
 //!
 //! Invariant: a purge is reported as done only while no checkpoint has arrived since it began. The sender may not have been
@@ -13,7 +13,7 @@ use cairn_api::v1::purge_response::State;
 use cairn_api::v1::{Failure, PurgeResponse};
 use tokio::sync::Notify;
 
-use super::Shard;
+use crate::core::{Core, Shard, status};
 use crate::error::rpc_error::RETRY_LATER;
 
 /// The maximum number of purges that are queued or remembered.
@@ -28,7 +28,7 @@ pub(crate) struct Purges {
     requested: Mutex<VecDeque<u64>>,
 }
 
-pub(crate) struct Purge {
+pub(super) struct Purge {
     id: u64,
     pub progress: PurgeResponse,
     /// Each shard's [install count](cairn_storage::ShardStore::installs) when its purge began.
@@ -47,8 +47,12 @@ impl Purge {
 }
 
 impl Purges {
-    /// Returns the progress of a purge, which is queued first if it is new or outdated.
-    pub(crate) fn poll(&self, id: u64, shards: &[Shard]) -> Result<PurgeResponse, Failure> {
+    /// Returns the progress of a purge, which is queued first if it is new or outdated, and the members that must run it too.
+    pub(crate) fn poll(&self, core: &Core, id: u64) -> Result<PurgeResponse, Failure> {
+        Ok(PurgeResponse { nodes: status::nodes(&core.statuses()), ..self.progress(id, &core.shards)? })
+    }
+
+    fn progress(&self, id: u64, shards: &[Shard]) -> Result<PurgeResponse, Failure> {
         let mut known = self.lock();
         known.retain(|purge| purge.id != id || !purge.is_outdated(shards));
         if let Some(purge) = known.iter().find(|purge| purge.id == id) {
@@ -76,7 +80,7 @@ impl Purges {
     }
 
     /// Waits for the next purge to run, and returns its id.
-    pub(crate) async fn next(&self) -> u64 {
+    pub(super) async fn next(&self) -> u64 {
         loop {
             if let Some(purge) = self.lock().iter().find(|purge| purge.is_running()) {
                 return purge.id;
@@ -86,7 +90,7 @@ impl Purges {
     }
 
     /// Changes the purge that is running.
-    pub(crate) fn update(&self, change: impl FnOnce(&mut Purge)) {
+    pub(super) fn update(&self, change: impl FnOnce(&mut Purge)) {
         if let Some(purge) = self.lock().iter_mut().find(|purge| purge.is_running()) {
             change(purge);
         }

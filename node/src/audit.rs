@@ -13,8 +13,8 @@ use futures::future::try_join_all;
 use prost::Message;
 use tokio::time::Instant;
 
-use super::Core;
 use crate::access::{Grants, HIDDEN_ID};
+use crate::core::Core;
 use crate::error::rpc_error;
 use crate::network::proto::RecordResponse;
 
