@@ -1,4 +1,4 @@
-//! What operators do to stored events: [`repair`] and [`delete`] in one journal, and the scans [`stats`] and [`prune`]. Also a
+//! What operators do to stored events: a [`revision`] or a [`delete`] in one journal, and the scans [`stats`] and [`prune`]. Also a
 //! [`purge`] of the files, the offsets of migrated [`sources`], and the end of an [`upgrade`].
 //!
 //! The scans use the reads of a recovery, a page at a time. So they hold no lock or view that could delay a write, and their memory does
@@ -9,7 +9,7 @@ mod journal_pages;
 pub(crate) mod prune;
 pub(crate) mod purge;
 pub(crate) mod remains;
-pub(crate) mod repair;
+pub(crate) mod revision;
 pub(crate) mod sources;
 pub(crate) mod stats;
 pub(crate) mod upgrade;

@@ -73,7 +73,7 @@ pub use settings::StoreSettings;
 pub(crate) use flush::sorted_run::chunk_rows;
 pub(crate) use generations::{drop_other_generations, make_current, read_meta};
 pub(crate) use purge::redacted;
-pub(crate) use read::repairs::read_repairs;
+pub(crate) use read::revisions::read_repairs;
 pub(crate) use time_index::TimeIndex;
 
 /// A membership change as the Raft layer encodes it. The store treats it as opaque bytes.

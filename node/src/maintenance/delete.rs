@@ -8,7 +8,7 @@ use cairn_api::v1::delete_request::{Events, What};
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_machine::{Command, Criteria, DeleteSnapshots, DeleteTo, Head, Revision, SaveNumber, SequenceNumber, WriterId};
 
-use super::repair::{Call, check_revisions};
+use super::revision::{Call, check_revisions};
 use crate::core::Awaits;
 use crate::error::rpc_error::from_store_error;
 use crate::write::forwarding::Routing;

@@ -18,7 +18,7 @@ use crate::audit;
 use crate::core::Core;
 use crate::error::rpc_error;
 use crate::maintenance::prune::Prune;
-use crate::maintenance::repair::Call;
+use crate::maintenance::revision::Call;
 use crate::maintenance::{Progress, catch_up, stats};
 use crate::read::stream::{End, Sink, produce};
 

@@ -4,7 +4,7 @@ mod clients;
 mod console;
 mod consumers;
 mod leaks;
-mod repairs;
+mod revisions;
 mod revocation;
 mod table;
 mod unauthenticated;

@@ -1,7 +1,7 @@
 //! The web console over HTTP. `console/key.rs` covers the key, `access/console.rs` tokens, and `../browser` the scripts.
 
 mod key;
-mod repairs;
+mod revisions;
 mod search;
 
 use std::io::{self, Read};

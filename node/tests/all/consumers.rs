@@ -13,7 +13,7 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use crate::read::{delete, write};
-use crate::repairs::{payload, repair};
+use crate::revisions::{payload, revise};
 
 const GROUP: &str = "billing";
 
@@ -309,7 +309,7 @@ async fn deleted_events_are_counted_and_never_delivered() {
 }
 
 #[tokio::test]
-async fn buffered_events_are_delivered_as_they_are_repaired() {
+async fn buffered_events_are_delivered_as_they_are_revised() {
     let cluster = Cluster::bootstrap_stable(1, 1).await;
     let cairn = cairn_testkit::client_of(cluster.node(1)).await;
     write(&cluster, "a", (1..=5).map(tagged)).await;
@@ -317,9 +317,9 @@ async fn buffered_events_are_delivered_as_they_are_repaired() {
     create(&cluster, GroupSettings::default()).await;
     let read = until(&cluster, "they are read", |group| group.lag_events == 6).await;
     for (id, number) in [("a", 1), ("a", 3), ("a", 5), ("gone", 1)] {
-        repair(&cairn, id, number, v1::repair_request::Change::Skip(true)).await;
+        revise(&cairn, id, number, v1::repair_request::Change::Skip(true)).await;
     }
-    repair(&cairn, "a", 4, payload("new")).await;
+    revise(&cairn, "a", 4, payload("new")).await;
     until(&cluster, "the buffer is stale", |group| group.lag_millis > read.lag_millis + 1_100).await;
 
     let mut member = Member::join(&cluster, 1, 0).await;
@@ -402,7 +402,7 @@ async fn figures_without_members_follow_undeletes_and_skips() {
         cairn.maintenance().undelete(undelete).await.expect("undeletes");
         figures_are((10, 0)).await;
         for (is_skipped, figures) in [(true, (9, 1)), (false, (10, 0))] {
-            repair(&cairn, "a", 8, v1::repair_request::Change::Skip(is_skipped)).await;
+            revise(&cairn, "a", 8, v1::repair_request::Change::Skip(is_skipped)).await;
             figures_are(figures).await;
         }
     }
@@ -438,7 +438,7 @@ async fn start_of_a_write_arrives_if_the_rest_is_on_later_pages_and_skipped() {
         // Each event fills a page.
         write(&cluster, id, (1..=3).map(|number| event(number, &vec![7; 600_000]))).await;
         for number in skipped {
-            repair(&cairn, id, *number, v1::repair_request::Change::Skip(true)).await;
+            revise(&cairn, id, *number, v1::repair_request::Change::Skip(true)).await;
         }
     }
     create(&cluster, GroupSettings::default()).await;

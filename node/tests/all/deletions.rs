@@ -8,7 +8,7 @@ use cairn_testkit::{Cluster, client_of, event, reason};
 
 use crate::import::{deleted_request, import};
 use crate::read::write;
-use crate::repairs::{replay, trail};
+use crate::revisions::{replay, trail};
 
 pub async fn undelete(cairn: &Cairn) {
     let request = v1::UndeleteRequest { persistence_id: "a".to_owned(), ..Default::default() };

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use crate::deletions::undelete;
 use crate::import::{deleted_request, import, import_request};
-use crate::repairs::trail;
+use crate::revisions::trail;
 
 /// The state machine of an earlier release.
 struct Outdated(u16);

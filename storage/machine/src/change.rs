@@ -7,8 +7,8 @@ use bytes::Bytes;
 use crate::event::Payload;
 use crate::ids::{JournalId, PersistenceId, Position, SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
 use crate::newest::Newest;
-use crate::repair::{AuditEntry, Repair};
 use crate::reply::Reply;
+use crate::revision::{AuditEntry, Repair};
 use crate::source::{SourceId, SourceState};
 
 /// The result of one command: its reply, and the state changes that it causes.

@@ -11,7 +11,7 @@
 mod batch;
 mod events;
 mod record;
-mod repair;
+mod revision;
 mod source;
 mod wire;
 
@@ -19,7 +19,7 @@ pub(crate) use batch::{command_len, decode_batch, encode_batch};
 pub use events::{Bodies, Events, TaggedEvent};
 pub(crate) use events::{has_origins, has_tags};
 pub(crate) use record::{put_payload, put_upload};
-pub(crate) use repair::{put_audit_entry, put_repair};
+pub(crate) use revision::{put_audit_entry, put_repair};
 pub(crate) use source::put_source_state;
 pub use wire::{BufferedSink, Sink, decode_varint};
 pub(crate) use wire::{bytes_field, option, signed, varint};

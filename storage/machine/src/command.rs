@@ -9,7 +9,7 @@ use crate::limits::{
     ATOMIC_WRITE_EVENTS_MAX, IMPORT_BYTES_MAX, MANIFEST_BYTES_MAX, RECORD_BYTES_MAX, SNAPSHOT_BYTES_MAX,
     SNAPSHOT_CHUNK_BYTES_MAX, SNAPSHOT_CHUNKS_MAX, VERSION_2_IMPORT_BYTES_MAX, WRITE_ATOMIC_WRITES_MAX, WRITE_BYTES_MAX,
 };
-use crate::repair::{Audit, Revise};
+use crate::revision::{Audit, Revise};
 use crate::source::{MarkSource, SourcedWrite};
 
 /// A state machine command.

@@ -12,7 +12,7 @@ use crate::limits::{
     ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, MANIFEST_BYTES_MAX, METADATA_BYTES_MAX, TAG_BYTES_MAX, TAGS_MAX,
 };
 use crate::origin::{Origin, TimeRange};
-use crate::repair::RepairMarks;
+use crate::revision::RepairMarks;
 
 /// A serialized value. All three fields are returned exactly as they were written.
 #[derive(Clone, Default, PartialEq, Eq, Hash)]

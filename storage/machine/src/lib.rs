@@ -29,8 +29,8 @@ mod newest;
 mod offset_filter;
 mod origin;
 mod prefetch;
-mod repair;
 mod reply;
+mod revision;
 mod slice;
 mod source;
 mod view;
@@ -52,11 +52,11 @@ pub use newest::Newest;
 pub use offset_filter::{FilterMismatch, OffsetFilter};
 pub use origin::{Origin, TimeRange};
 pub use prefetch::{prefetch, prefetch_at};
-pub use repair::{Audit, AuditEntry, AuditKey, EventContent, Repair, RepairMarks, Revise, Revision, Skipped};
 pub use reply::{
     ClaimReply, DeleteReply, DeleteSnapshotsReply, RecordReply, Refusal, Reply, SaveReply, TooMany, WriteOutcome, WriteReply,
     Written,
 };
+pub use revision::{Audit, AuditEntry, AuditKey, EventContent, Repair, RepairMarks, Revise, Revision, Skipped};
 pub use slice::{SLICES, Slice};
 pub use source::{
     MarkSource, OffsetRange, Source, SourceId, SourceKind, SourceMark, SourceOffsets, SourceState, SourcedWrite, StoredOffsets,

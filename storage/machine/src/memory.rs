@@ -12,8 +12,8 @@ use crate::command::Criteria;
 use crate::decide::{Store, apply_batch, decide};
 use crate::event::StoredEvent;
 use crate::ids::{JournalId, PersistenceId, Position, SaveId, SequenceNumber};
-use crate::repair::{AuditEntry, AuditKey, Repair, Skipped};
 use crate::reply::Reply;
+use crate::revision::{AuditEntry, AuditKey, Repair, Skipped};
 use crate::source::SourceId;
 use crate::view::View;
 

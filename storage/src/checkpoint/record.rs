@@ -11,7 +11,7 @@ use crate::keys::meta::Meta;
 use crate::keys::position::WriteRef;
 use crate::keys::tag::TagRow;
 use crate::keys::{
-    Family, audit, beginning, chunk, head, malformed, meta, name, position, removal, repair, snapshot, snapshot_chunk,
+    Family, audit, beginning, chunk, head, malformed, meta, name, position, removal, revision, snapshot, snapshot_chunk,
     source_offset, tag, varint,
 };
 
@@ -67,7 +67,7 @@ impl Record {
             Family::Removal => Self::Removal(removal::decode_key(key)?, removal::decode(value)?),
             Family::Beginning => Self::Beginning(beginning::decode(key, value)?),
             Family::Time => return Ok(Vec::new()),
-            Family::Repair => Self::Repair(repair::decode_key(key)?.0, Repair::decode(value)?),
+            Family::Repair => Self::Repair(revision::decode_key(key)?.0, Repair::decode(value)?),
             Family::Audit => Self::Audit(AuditEntry::decode(value)?),
             Family::SourceOffset => source_offset::decode(value).map(|(source, runs)| Self::SourceOffsets(source, runs))?,
         };
@@ -87,7 +87,7 @@ impl Record {
             Self::SnapshotChunk { journal, save_id, index, bytes } => (snapshot_chunk::key(journal, save_id, index), bytes),
             Self::Removal(journal, to) => (removal::key(journal), removal::encode(to)),
             Self::Beginning(found) => beginning::encode(&found),
-            Self::Repair(journal, found) => repair::row(journal, &found),
+            Self::Repair(journal, found) => revision::row(journal, &found),
             Self::Audit(entry) => audit::row(&entry),
             Self::SourceOffsets(source, runs) => source_offset::row(source, &runs),
         })

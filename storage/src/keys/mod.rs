@@ -13,7 +13,7 @@
 //! | 9 | `removal` | journal | sequence number up to which GC is pending | replaced, deleted |
 //! | 10 | `beginning` | position of a journal's first event | persistence id | once |
 //! | 11 | `time` | row number | ranges of event times | the last one is replaced by each flush |
-//! | 12 | `repair` | journal, sequence number | `Repair` | replaced; deleted by a purge below `removed_to` |
+//! | 12 | `revision` | journal, sequence number | `Repair` | replaced; deleted by a purge below `removed_to` |
 //! | 13 | `audit` | time, digest | `AuditEntry` | once |
 //! | 14 | `source_offset` | source, first offset, first position | runs of offsets and positions | once |
 //!
@@ -31,7 +31,7 @@ pub mod meta;
 pub(crate) mod name;
 pub mod position;
 pub(crate) mod removal;
-pub(crate) mod repair;
+pub(crate) mod revision;
 mod row_buffer;
 pub mod snapshot;
 pub(crate) mod snapshot_chunk;
@@ -71,7 +71,7 @@ pub enum Family {
     Beginning = 10,
     /// `time`
     Time = 11,
-    /// `repair`
+    /// `revision`
     Repair = 12,
     /// `audit`
     Audit = 13,

@@ -20,7 +20,7 @@ use cairn_machine::{
 };
 
 use super::error::StoreError;
-use super::read::repairs::read_repairs;
+use super::read::revisions::read_repairs;
 use super::state::State;
 use crate::engine::{KeyspaceView, Scan};
 use crate::heads::Guess;

@@ -9,7 +9,7 @@
 //! - No reader sees a [`redacted`] event. Rows change only up to a durable watermark, and only after the reads that may have
 //!   seen an older one have ended.
 
-mod repairs;
+mod revisions;
 
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;

@@ -11,7 +11,7 @@ mod events;
 mod journals;
 mod positions;
 pub(super) mod queue;
-pub(super) mod repairs;
+pub(super) mod revisions;
 mod snapshots;
 mod source_offsets;
 
@@ -23,7 +23,7 @@ pub use beginnings::BeginningsPage;
 pub use events::{Replay, ReplayPage, Watermarks};
 pub use journals::JournalsPage;
 pub use positions::{PositionedEvent, PositionedEvents, PositionsPage, PositionsRead};
-pub use repairs::RepairedWrite;
+pub use revisions::RepairedWrite;
 pub use snapshots::SnapshotsPage;
 
 use super::watches::{EventFilter, EventWatch};

@@ -122,7 +122,7 @@ fn table(id: &str) -> Vec<Row> {
         row("Maintenance/Stats", None, READ, v1::StatsRequest { persistence_id_prefix: "app|".into(), ..Default::default() }),
         row("Maintenance/Stats", None, READ_ANYWHERE, ()),
         row("Maintenance/Prune", None, DELETE, prune),
-        // `repairs.rs` checks the grants on the id.
+        // `revisions.rs` checks the grants on the id.
         row("Maintenance/Inspect", None, ADMIN, ()),
         row("Maintenance/Repair", None, ADMIN, ()),
         row("Maintenance/Undelete", None, ADMIN, ()),

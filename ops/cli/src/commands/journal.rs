@@ -6,7 +6,7 @@ pub mod import_export;
 mod prune;
 mod query;
 mod read;
-mod repair;
+mod revision;
 mod show;
 mod stats;
 mod tail_shard;
@@ -74,10 +74,10 @@ pub enum JournalCommand {
     Show(show::ShowArguments),
     /// Give one event a new payload, manifest or metadata.
     #[command(override_usage = "cairn journal replace [OPTIONS] <PERSISTENCE_ID> <NUMBER>", arg = audit::reason())]
-    Replace(repair::ReplaceArguments),
+    Replace(revision::ReplaceArguments),
     /// Hide one event from recoveries and queries.
-    #[command(after_help = repair::SKIP_HELP, arg = audit::reason())]
-    Skip(repair::SkipArguments),
+    #[command(after_help = revision::SKIP_HELP, arg = audit::reason())]
+    Skip(revision::SkipArguments),
     /// Permanently delete the old events of many journals.
     #[command(after_help = prune::HELP, arg = audit::reason())]
     Prune(prune::PruneArguments),
@@ -130,8 +130,8 @@ pub async fn run(command: &JournalCommand, options: &GlobalOptions) -> anyhow::R
         }
         JournalCommand::Undelete(arguments) => delete::undelete(arguments, options).await,
         JournalCommand::Show(arguments) => show::run(arguments, options).await,
-        JournalCommand::Replace(arguments) => repair::replace(arguments, options).await,
-        JournalCommand::Skip(arguments) => repair::skip(arguments, options).await,
+        JournalCommand::Replace(arguments) => revision::replace(arguments, options).await,
+        JournalCommand::Skip(arguments) => revision::skip(arguments, options).await,
         JournalCommand::Prune(arguments) => prune::run(arguments, options).await,
         JournalCommand::Stats(arguments) => stats::run(arguments, options).await,
         JournalCommand::Ls { prefix, limit } => list(prefix, *limit, options).await,

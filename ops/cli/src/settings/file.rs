@@ -26,7 +26,7 @@ impl SettingsFile {
             text.map_err(|error| Problem { location: input::shown(path), key: String::new(), message: error.to_string() })?;
         let mut parsed = toml::from_str::<toml::Table>(&text);
         if parsed.is_err() {
-            text = text.split_inclusive('\n').map(|line| repair(line).unwrap_or_else(|| line.to_owned())).collect();
+            text = text.split_inclusive('\n').map(|line| correct(line).unwrap_or_else(|| line.to_owned())).collect();
             parsed = toml::from_str(&text);
         }
         match parsed {
@@ -86,15 +86,15 @@ impl SettingsFile {
 }
 
 /// Rewrites a line as TOML if it has `TRUE`, or a size or duration without quotes, as a variable may.
-fn repair(line: &str) -> Option<String> {
+fn correct(line: &str) -> Option<String> {
     let (key, rest) = line.lines().next()?.split_once('=')?;
     let written = rest.split('#').next()?;
     let (value, lowercase) = (written.trim(), written.trim().to_lowercase());
-    let repaired = match lowercase.as_str() {
+    let corrected = match lowercase.as_str() {
         "true" | "false" => lowercase,
         _ => units::convert(key.trim(), value)?.ok()?.to_string(),
     };
-    DeValue::parse(value).is_err().then(|| format!("{key}= {repaired} {}", &line[key.len() + 1 + written.len()..]))
+    DeValue::parse(value).is_err().then(|| format!("{key}= {corrected} {}", &line[key.len() + 1 + written.len()..]))
 }
 
 fn line_at(text: &str, offset: usize) -> usize {

@@ -3,7 +3,7 @@
 use cairn_machine::limits::{ATOMIC_WRITE_BYTES_MAX, ATOMIC_WRITE_EVENTS_MAX, PERSISTENCE_ID_BYTES_MAX, WRITER_ID_BYTES_MAX};
 use serde_json::{Value, json};
 
-use crate::repairs::{records, run, start, texts};
+use crate::revisions::{records, run, start, texts};
 use crate::support::{Cluster, RunResult};
 
 fn import(cluster: &Cluster, flags: &str, text: &str) -> RunResult {

@@ -33,6 +33,6 @@ mod migrate_source;
 mod moved_actors;
 mod packaging;
 mod reloading;
-mod repairs;
+mod revisions;
 mod signals_and_pipes;
 mod tls;

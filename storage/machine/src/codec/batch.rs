@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::DecodeError;
 use super::record::{payload, put_payload};
-use super::repair::{audit_entry, put_audit_entry, put_revise, revise};
+use super::revision::{audit_entry, put_audit_entry, put_revise, revise};
 use super::source::{mark, offsets, put_mark, put_offsets};
 use super::wire::{BufferedSink, Length, Reader, Sink, bytes_field, option, signed, varint};
 use crate::batch::{Batch, FIRST_FINISHED_VERSION, STATE_MACHINE_VERSION};
@@ -18,7 +18,7 @@ use crate::command::{
 };
 use crate::event::AtomicWrite;
 use crate::ids::{SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
-use crate::repair::Audit;
+use crate::revision::Audit;
 use crate::source::SourcedWrite;
 
 // Persisted: never reuse a number.

@@ -16,7 +16,7 @@ use crate::command::{
 use crate::event::{AtomicWrite, Event, Invalid, Payload};
 use crate::ids::{JournalId, PersistenceId, Position, SaveId, SaveNumber, SequenceNumber, Timestamp, WriterEpoch, WriterId};
 use crate::limits;
-use crate::repair::{Audit, AuditEntry, EventContent, Repair, Revise, Revision};
+use crate::revision::{Audit, AuditEntry, EventContent, Repair, Revise, Revision};
 
 fn sequence_number() -> impl Strategy<Value = SequenceNumber> {
     prop_oneof![0u64..10, 0..=SequenceNumber::MAX.0, Just(SequenceNumber::MAX.0)].prop_map(SequenceNumber)

@@ -7,8 +7,8 @@ use super::{snapshot, unchanged};
 use crate::change::{Change, Decision, Head};
 use crate::command::DeleteSnapshots;
 use crate::ids::{SequenceNumber, Timestamp, WriterId};
-use crate::repair::{Revise, Revision};
 use crate::reply::{DeleteSnapshotsReply, RecordReply, Reply};
+use crate::revision::{Revise, Revision};
 use crate::view::View;
 
 pub(super) fn decide<V: View>(view: &V, revise: &Revise, moment: Timestamp) -> Result<Decision, V::Error> {

@@ -16,8 +16,8 @@ use crate::command::Write;
 use crate::event::AtomicWrite;
 use crate::ids::{Position, SequenceNumber, Timestamp, WriterId};
 use crate::limits::WRITER_ID_BYTES_MAX;
-use crate::repair::Repair;
 use crate::reply::{Refusal, Reply, WriteOutcome, Written};
+use crate::revision::Repair;
 use crate::view::View;
 
 /// Decides each atomic write of the command in order.

@@ -10,7 +10,7 @@ use crate::engine::{Keyspace, KeyspaceView, RunRow, Scan};
 use crate::keys::position::WriteRef;
 use crate::keys::tag::Tagged;
 use crate::keys::{
-    self, RowBuffer, audit, beginning, chunk, head, meta, name, position, removal, repair, snapshot, snapshot_chunk,
+    self, RowBuffer, audit, beginning, chunk, head, meta, name, position, removal, revision, snapshot, snapshot_chunk,
     source_offset, tag,
 };
 use crate::memtable::{JournalPart, Memtable, Removal};
@@ -95,7 +95,7 @@ impl<'a> Run<'a> {
             let (key, value) = beginning::encode(found);
             (key, Some(value))
         });
-        let repairs = memtable.repairs.iter().map(|((journal, _), found)| repair::row(*journal, found));
+        let repairs = memtable.repairs.iter().map(|((journal, _), found)| revision::row(*journal, found));
         let repairs_and_audit =
             repairs.chain(memtable.audit_trail.values().map(audit::row)).map(|(key, value)| (key, Some(value)));
         let source_offsets = memtable.source_offsets.iter().flat_map(|(source, runs)| {

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use super::events::{CHUNK_BYTES, CHUNK_ROWS, Memory, SMALL_EVENTS_MAX, start};
 use super::queue::Size;
-use super::repairs::Repairs;
+use super::revisions::Repairs;
 use super::{Replay, ReplayPage, Watermarks, after, overflows, weight};
 use crate::engine::{Keyspace, Scan};
 use crate::keys::chunk;

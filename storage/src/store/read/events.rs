@@ -12,7 +12,7 @@ use cairn_machine::{
 };
 
 use super::queue::Size;
-use super::repairs::Repairs;
+use super::revisions::Repairs;
 use super::{OVERHEAD_BYTES, after, known_head, overflows, weight};
 use crate::engine::{Keyspace, Scan};
 use crate::keys::chunk;

@@ -9,7 +9,7 @@ use cairn_machine::{PersistenceId, StoredEvent};
 use clap::Args;
 use serde::Serialize;
 
-use super::repair::EventName;
+use super::revision::EventName;
 use super::view::EventView;
 use crate::atomic_file;
 use crate::client::cluster::connect;

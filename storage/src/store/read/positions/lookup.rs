@@ -13,7 +13,7 @@ use crate::keys::{chunk, name};
 use crate::seeded::Seeded;
 use crate::store::apply::{read_chunk, read_head};
 use crate::store::cache::Caches;
-use crate::store::read::repairs::{self, Repairs};
+use crate::store::read::revisions::{self, Repairs};
 use crate::store::read::{Watermarks, after};
 use crate::store::state::State;
 use crate::store::{Inner, StoreError};
@@ -83,7 +83,7 @@ pub(super) fn find_in_memory(state: &State, wanted: &WriteRef) -> Result<Found, 
     let write = write_in_memory(state, wanted);
     let (write, (persistence_id, head)) =
         write.zip(state.journal(wanted.journal)).ok_or_else(|| missing(wanted.journal, wanted.first))?;
-    let repairs = repairs::in_memory(state, head, write);
+    let repairs = revisions::in_memory(state, head, write);
     Ok(Found { persistence_id: persistence_id.clone(), watermarks: head.into(), write: write.clone(), repairs })
 }
 

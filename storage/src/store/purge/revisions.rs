@@ -10,7 +10,7 @@ use cairn_machine::{JournalId, Repair};
 use super::{read_name, redacted};
 use crate::blocking::BlockingExt;
 use crate::engine::{CompactionOutcome, Keyspace, Scan};
-use crate::keys::{self, Family, repair};
+use crate::keys::{self, Family, revision};
 use crate::store::apply::{read_chunk, read_head};
 use crate::store::{Inner, StoreError, chunk_rows};
 
@@ -33,7 +33,7 @@ impl Inner {
             let rows = Arc::clone(keyspace);
             let flushed = self.blocking.run_in_background(move || read_flushed(&*rows, &from)).await?;
             let Some(last) = flushed.last() else { return Ok(CompactionOutcome::Done) };
-            from = keys::after(&repair::key(last.journal, last.repair.sequence_number));
+            from = keys::after(&revision::key(last.journal, last.repair.sequence_number));
             if !self.readers.wait_for_earlier().await {
                 return Ok(CompactionOutcome::Busy);
             }
@@ -47,7 +47,7 @@ impl Inner {
 fn read_flushed(keyspace: &dyn Keyspace, from: &[u8]) -> Result<Vec<Flushed>, StoreError> {
     let rows = keyspace.scan(Scan::ascending(from, &Family::Repair.end(), STEP_ROWS, STEP_BYTES))?;
     let flushed = rows.iter().map(|(key, value)| {
-        let (journal, number) = repair::decode_key(key)?;
+        let (journal, number) = revision::decode_key(key)?;
         let is_removed = read_head(keyspace, &read_name(keyspace, journal)?)?.is_some_and(|head| number <= head.removed_to);
         Ok(Flushed { journal, repair: Repair::decode(value)?, is_removed })
     });
@@ -72,7 +72,7 @@ fn erase(keyspace: &dyn Keyspace, flushed: &[Flushed]) -> Result<(), StoreError>
             rest = &rest[done.max(1)..];
         }
         let removed = of_journal.iter().filter(|one| one.is_removed);
-        rows.extend(removed.map(|one| (repair::key(journal, one.repair.sequence_number), None)));
+        rows.extend(removed.map(|one| (revision::key(journal, one.repair.sequence_number), None)));
     }
     Ok(keyspace.ingest(&mut rows.into_iter())?)
 }

@@ -21,7 +21,7 @@ pub fn payload(data: impl Into<bytes::Bytes>) -> Change {
     Change::Replace(v1::Replacement { data: Some(data.into()), ..Default::default() })
 }
 
-pub async fn repair(cairn: &Cairn, id: &str, number: i64, change: Change) -> v1::RepairResponse {
+pub async fn revise(cairn: &Cairn, id: &str, number: i64, change: Change) -> v1::RepairResponse {
     cairn.maintenance().repair(request(id, number, change)).await.expect("repairs")
 }
 
@@ -46,7 +46,7 @@ pub async fn trail(cairn: &Cairn) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn every_kind_of_read_sees_a_repair_and_nothing_else_changes() {
+async fn every_kind_of_read_sees_a_revision_and_nothing_else_changes() {
     let cluster = Cluster::bootstrap_stable(1, 2).await;
     let cairn = client_of(cluster.node(1)).await;
     // The write spans pages, and the skipped events surround a page boundary.
@@ -60,12 +60,12 @@ async fn every_kind_of_read_sees_a_repair_and_nothing_else_changes() {
         new_metadata: Some(NewMetadata::Metadata(metadata.clone())),
         ..Default::default()
     };
-    repair(&cairn, "a", 2, Change::Replace(new)).await;
+    revise(&cairn, "a", 2, Change::Replace(new)).await;
     let replaced = &mut expected[1].event;
     (replaced.payload.bytes, replaced.payload.manifest, replaced.metadata) =
         ("new".into(), "v2".to_owned(), Some(metadata.into()));
     for number in (270..300).chain([1, 1_500]) {
-        repair(&cairn, "a", number, Change::Skip(true)).await;
+        revise(&cairn, "a", number, Change::Skip(true)).await;
         expected.retain(|stored| stored.event.sequence_number.to_wire() != number);
     }
 
@@ -95,7 +95,7 @@ async fn every_kind_of_read_sees_a_repair_and_nothing_else_changes() {
 }
 
 #[tokio::test]
-async fn guards_refuse_a_repair_and_only_changes_are_recorded() {
+async fn guards_refuse_a_revision_and_only_changes_are_recorded() {
     let cluster = Cluster::bootstrap_stable(1, 1).await;
     let (cairn, big) = (client_of(cluster.node(1)).await, vec![0; ATOMIC_WRITE_BYTES_MAX / 2]);
     write(&cluster, "a", [event(1, b"one"), event(2, b"two"), event(4, &big)]).await;
@@ -124,7 +124,7 @@ async fn guards_refuse_a_repair_and_only_changes_are_recorded() {
         assert_eq!(maintenance.repair(guarded(&SHA256.to_uppercase())).await.expect("repairs").changed, changed);
     }
     for skips in [true, false] {
-        repair(&cairn, "a", 2, Change::Skip(skips)).await;
+        revise(&cairn, "a", 2, Change::Skip(skips)).await;
     }
     let late = v1::RepairRequest { revisions: Some(1), ..request("a", 2, Change::Skip(true)) };
     let mut service = v1::maintenance_client::MaintenanceClient::new(cluster.channel(1));
@@ -162,7 +162,7 @@ async fn retry_of_the_original_gets_its_reply_from_every_leader_while_one_node_i
     let cairn = client_of(cluster.node(1)).await;
     let original = stored(&cluster.write("a", 1, b"original").await);
     cluster.write("a", 2, b"later").await;
-    repair(&cairn, "a", 1, payload("new")).await;
+    revise(&cairn, "a", 1, payload("new")).await;
     let purge = v1::PurgeRequest { purge_id: 7, node_id: 2, cluster_id: cluster.status(1).await.cluster_id, dry_run: false };
     let original_on = async |node| {
         let response = v1::maintenance_client::MaintenanceClient::new(cluster.channel(node)).inspect(inspection(1, true)).await;

@@ -6,7 +6,7 @@ use cairn_testkit::{replay_request, stored_event};
 use prost::Message;
 
 use super::{ROOT, Secured, policy};
-use crate::repairs::{payload, request};
+use crate::revisions::{payload, request};
 
 const PRINCIPALS: &[(&str, &str)] = &[
     ("admin", "roles = ['admin']\nwrite = ['other']"),

@@ -23,7 +23,7 @@ pub fn texts(cluster: &Cluster, id: &str) -> Vec<Value> {
 }
 
 #[test]
-fn runbook_repairs_an_event_and_the_trail_has_every_change() {
+fn runbook_revises_an_event_and_the_trail_has_every_change() {
     let (dir, cluster) = start();
     let run = |line: &str| run(&cluster, line);
     run("journal append a one bad three --manifest v1").ok();

@@ -133,7 +133,7 @@ impl ReplaceArguments {
 
 /// The field names are a stable interface.
 #[derive(Serialize)]
-struct RepairedView<'a> {
+struct RevisedView<'a> {
     persistence_id: &'a str,
     sequence_number: i64,
     changed: bool,
@@ -161,7 +161,7 @@ pub(super) async fn replace(arguments: &ReplaceArguments, options: &GlobalOption
     if let Some(data) = &replacement.data {
         check_payload(&maintenance, arguments, data, options).await?;
     }
-    let view = repair(&maintenance, event, Change::Replace(replacement), guards).await?;
+    let view = revise(&maintenance, event, Change::Replace(replacement), guards).await?;
     let mut lines = view.lines(["Replaced", "Would replace", "already has this content"], options);
     if view.old_sha256 != view.sha256 {
         lines.insert(1, format!("The payload's SHA-256 changes from {} to {}.", view.old_sha256, view.sha256));
@@ -227,7 +227,7 @@ fn check_format(present: &Payload, data: &[u8]) -> Result<(), ExitError> {
 }
 
 pub(super) async fn skip(SkipArguments { event, undo, guards }: &SkipArguments, options: &GlobalOptions) -> anyhow::Result<()> {
-    let view = repair(&connect_for_upload(options).await?.maintenance(), event, Change::Skip(!undo), guards).await?;
+    let view = revise(&connect_for_upload(options).await?.maintenance(), event, Change::Skip(!undo), guards).await?;
     let words =
         if *undo { ["Restored", "Would restore", "is not skipped"] } else { ["Skipped", "Would skip", "is already skipped"] };
     let mut lines = view.lines(words, options);
@@ -237,12 +237,12 @@ pub(super) async fn skip(SkipArguments { event, undo, guards }: &SkipArguments, 
     options.output.record_or_lines(&view, &lines)
 }
 
-async fn repair<'a>(
+async fn revise<'a>(
     maintenance: &Maintenance,
     event: &'a EventName,
     change: Change,
     guards: &Guards,
-) -> anyhow::Result<RepairedView<'a>> {
+) -> anyhow::Result<RevisedView<'a>> {
     let (&EventName { ref persistence_id, number: sequence_number }, dry_run) = (event, guards.dry_run);
     let request = v1::RepairRequest {
         persistence_id: persistence_id.clone(),
@@ -263,7 +263,7 @@ async fn repair<'a>(
         groups,
         ..
     } = maintenance.repair(request).await?;
-    Ok(RepairedView {
+    Ok(RevisedView {
         persistence_id,
         sequence_number,
         changed,
@@ -278,7 +278,7 @@ async fn repair<'a>(
     })
 }
 
-impl RepairedView<'_> {
+impl RevisedView<'_> {
     fn command(&self, command: &str, options: &GlobalOptions) -> String {
         options.suggest(command, &[self.persistence_id, &self.sequence_number.to_string()])
     }

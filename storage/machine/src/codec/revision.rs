@@ -7,7 +7,7 @@ use super::record::{decode_record, payload, put_payload};
 use super::wire::{Reader, Sink, bytes_field, option, signed, varint};
 use super::{DecodeError, FORMAT_VERSION};
 use crate::ids::Timestamp;
-use crate::repair::{AuditEntry, EventContent, Repair, Revise, Revision};
+use crate::revision::{AuditEntry, EventContent, Repair, Revise, Revision};
 
 // Persisted: never reuse a number.
 const REPAIR: u8 = 0;

@@ -10,7 +10,7 @@ use super::after;
 use super::events::Memory;
 use super::queue::Size;
 use crate::engine::{Keyspace, KeyspaceView, Scan};
-use crate::keys::repair;
+use crate::keys::revision;
 use crate::store::apply::read_chunk;
 
 /// Each may hold a replacement of several MiB.
@@ -68,9 +68,9 @@ impl Repairs {
     fn find(&mut self, write: &StoredWrite) -> Result<Vec<Repair>, StoreError> {
         let (journal, mut found) = (write.journal, Vec::new());
         if write.first <= self.engine_to && !self.none_in.contains(&write.first) {
-            let (from, to) = (repair::key(journal, write.first), repair::key(journal, after(self.engine_to)));
+            let (from, to) = (revision::key(journal, write.first), revision::key(journal, after(self.engine_to)));
             let next = self.keyspace.scan_keys(Scan::ascending(&from, &to, 1, usize::MAX))?;
-            let next = next.first().map(|key| repair::decode_key(key)).transpose()?;
+            let next = next.first().map(|key| revision::decode_key(key)).transpose()?;
             self.none_in = write.first..next.map_or(SequenceNumber(u64::MAX), |(_, number)| number);
         }
         if write.first <= self.engine_to && !self.none_in.contains(&write.last) {
@@ -104,7 +104,7 @@ pub(crate) fn read_repairs(
     numbers: RangeInclusive<SequenceNumber>,
     limit: usize,
 ) -> Result<Vec<Repair>, StoreError> {
-    let (from, to) = (repair::key(journal, *numbers.start()), repair::key(journal, after(*numbers.end())));
+    let (from, to) = (revision::key(journal, *numbers.start()), revision::key(journal, after(*numbers.end())));
     let rows = keyspace.scan(Scan::ascending(&from, &to, limit, usize::MAX))?;
     Ok(rows.iter().map(|(_, value)| Repair::decode(value)).collect::<Result<_, _>>()?)
 }

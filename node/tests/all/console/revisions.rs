@@ -7,7 +7,7 @@ use cairn_testkit::{Cluster, event, eventually};
 use tokio::sync::Semaphore;
 
 use super::{Page, get, start, write};
-use crate::repairs::{payload, request};
+use crate::revisions::{payload, request};
 
 async fn delete_to(cluster: &Cluster, to: i64, permanent: bool) {
     let request = v1::DeleteToRequest { persistence_id: "a".into(), to, permanent, ..Default::default() };
