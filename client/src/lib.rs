@@ -91,6 +91,7 @@ pub use writer::{JournalWriter, Submitted};
 #[doc(hidden)]
 pub mod internals {
     pub use crate::backup::{Backup, Base};
+    pub use crate::offset::subscription_offset;
     pub use crate::recover::load_small_snapshot;
     pub use crate::snapshot::{with_audited_saves, with_saves_read};
     pub use crate::stream::resumable::run_in_task;

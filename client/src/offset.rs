@@ -47,6 +47,15 @@ impl SubscriptionOffset {
     }
 }
 
+/// The offset after the given position of each shard, in shard order. It is valid with any filter.
+///
+/// # Panics
+/// If no cluster can have that many shards.
+#[must_use]
+pub fn subscription_offset(cluster_id: Uuid, positions: Vec<Position>) -> SubscriptionOffset {
+    SubscriptionOffset(cairn_api::Offset::new(cluster_id, positions).to_bytes())
+}
+
 impl fmt::Display for SubscriptionOffset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&BASE64_STANDARD.encode(&self.0))

@@ -24,20 +24,22 @@
 //! - Offsets are exclusive. Sequence number ranges are inclusive.
 //! - An offset also covers events that the query skipped. A current query over several journals holds each item back until the
 //!   next item, the end or an error arrives, so the offset of its last item covers everything stored.
-//! - At most one unconsumed page per shard is fetched, so a slow reader neither blocks others nor fills memory.
+//! - Little is fetched ahead of the reader, so a slow reader neither blocks others nor fills memory.
 //! - A query resumes automatically after a broken connection, and a current query keeps its original end. An outage longer than
 //!   the client's deadline ends the stream with an error.
 
 mod envelope;
 mod from_snapshots;
-mod merged;
+mod ids;
 mod offset;
+mod progress;
+mod selection;
 
 use std::future::poll_fn;
 use std::ops::RangeInclusive;
 use std::task::Poll;
 
-use cairn_client::{Beginning, Cairn, Error, Follow, PersistenceId, SequenceNumber, Slice, StoredEvent};
+use cairn_client::{Cairn, Error, Follow, PersistenceId, SequenceNumber, Slice, StoredEvent};
 use cairn_machine::SLICES;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
@@ -46,7 +48,9 @@ pub use envelope::{Envelope, QueryError, typed};
 pub use from_snapshots::{SnapshotOrEvent, SnapshotsAndEvents};
 pub use offset::{Offset, OffsetError};
 
-use merged::{ALL_SLICES, Selection, Until, filter_of_beginnings, merged};
+use ids::ids_after;
+use progress::Until;
+use selection::Selection;
 
 /// A stream of events with their offsets. It ends after its first error.
 pub type Envelopes = BoxStream<'static, Result<Envelope<StoredEvent>, Error>>;
@@ -210,7 +214,7 @@ impl ReadJournal {
     /// # Errors
     /// See [`ReadJournal::events_by_tag`].
     pub async fn persistence_ids_after(&self, offset: &Offset) -> Result<NamesWithOffsets, Error> {
-        self.named(offset, Until::Never).await
+        ids_after(&self.cairn, offset, Until::Never).await
     }
 
     /// Like [`ReadJournal::persistence_ids`], but ends with the journals that have held an event so far.
@@ -228,13 +232,7 @@ impl ReadJournal {
     /// # Errors
     /// See [`ReadJournal::events_by_tag`].
     pub async fn current_persistence_ids_after(&self, offset: &Offset) -> Result<NamesWithOffsets, Error> {
-        self.named(offset, Until::Now).await
-    }
-
-    async fn named(&self, offset: &Offset, until: Until) -> Result<NamesWithOffsets, Error> {
-        let request = |shard, after| self.cairn.follow_beginnings(shard, after);
-        let beginnings = merged(&self.cairn, ALL_SLICES, filter_of_beginnings(), offset, until, request, |_| true);
-        Ok(beginnings.await?.map_ok(|(Beginning { persistence_id, .. }, offset)| (persistence_id, offset)).boxed())
+        ids_after(&self.cairn, offset, Until::Now).await
     }
 
     /// Returns up to `limit` persistence ids of journals that have held an event, in bytewise order, starting after `after`. Only

@@ -19,7 +19,8 @@ use cairn_client::{Cairn, Criteria, Error, PersistenceId, Position, SequenceNumb
 use futures::stream::{self, BoxStream, Peekable};
 use futures::{StreamExt, TryStreamExt};
 
-use super::merged::{Selection, Until};
+use super::progress::Until;
+use super::selection::Selection;
 use super::{Envelope, Envelopes, Offset, ReadJournal};
 use crate::snapshot_loader::source_named_by;
 use crate::store::retry_if_gone;

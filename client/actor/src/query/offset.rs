@@ -54,6 +54,13 @@ impl Offset {
     /// Before the first event.
     pub const START: Self = Self::Start;
 
+    /// The offset after the given position of each shard, in shard order.
+    pub(super) fn at(cluster_id: Uuid, filter: Option<OffsetFilter>, positions: Vec<Position>) -> Self {
+        let shards = positions.len() as u16;
+        let positions = (0..).map(ShardId).zip(positions).filter(|(_, position)| position.0 > 0).collect();
+        Self::Positions { cluster_id: Some(cluster_id), filter, shards, positions }
+    }
+
     /// Returns the per-shard positions, checking that they name the same events in this cluster, and that a query with the
     /// filter `wanted` skips none.
     pub(super) async fn positions(&self, cairn: &Cairn, wanted: OffsetFilter) -> Result<BTreeMap<ShardId, Position>, Error> {
@@ -82,10 +89,7 @@ fn in_query_terms(error: Error) -> Error {
 
 impl From<&SubscriptionOffset> for Offset {
     fn from(offset: &SubscriptionOffset) -> Self {
-        let Some((cluster_id, positions)) = offset.positions() else { return Self::Start };
-        let shards = positions.len() as u16;
-        let positions = (0..).map(ShardId).zip(positions).filter(|(_, position)| position.0 > 0).collect();
-        Self::Positions { cluster_id: Some(cluster_id), filter: offset.filter(), shards, positions }
+        offset.positions().map_or(Self::Start, |(cluster_id, positions)| Self::at(cluster_id, offset.filter(), positions))
     }
 }
 

@@ -97,6 +97,18 @@ async fn assert_every_query_has_bounded_read_ahead(fixture: &Fixture) {
     fixture.assert_bounded_read_ahead("current_all_events", async || read.current_all_events(start).await).await;
 }
 
+#[tokio::test]
+async fn query_for_an_entity_type_is_not_sent_other_types() {
+    let fixture = fixture();
+    for (name, bytes) in [("other|1", 8 * EVENT_BYTES), ("wanted|1", 1)] {
+        let mut writer = fixture.cairn.journal_of(id(name)).claim().await.expect("is claimed");
+        writer.append(vec![7; bytes]).await.expect("is stored");
+    }
+    let events = fixture.read.current_events_by_slices(Some("wanted"), 0..=1023, &Offset::START).await;
+    assert_eq!(events.expect("the query starts").try_collect::<Vec<_>>().await.expect("is read").len(), 1);
+    assert!(fixture.meter.bytes() < EVENT_BYTES as u64, "{} bytes were sent", fixture.meter.bytes());
+}
+
 /// Persistence ids per page.
 const PAGE: usize = 1_000;
 const JOURNALS: usize = PAGE * 5 / 2;

@@ -207,3 +207,26 @@ fn any_number_of_workers_shares_all_slices_evenly() {
         assert!(ranges.into_iter().flatten().eq(0..1024), "{workers}");
     }
 }
+
+#[tokio::test]
+async fn current_query_keeps_its_end_when_it_reconnects() {
+    let cluster = MemoryCairn::with_nodes(3);
+    let fixture = Fixture::of(cluster.client());
+    let names = [0, 256, 512, 768].map(|slice| name_in("Account", slice));
+    for name in &names {
+        fixture.persist_numbered(name, 1..=1).await;
+    }
+    let after = async |offset: &Offset| {
+        fixture.read.current_events_by_slices(Some("Account"), 0..=1023, offset).await.expect("the query starts")
+    };
+    // Each shard's event is a message of its own, so the query has to reconnect after the later writes.
+    cluster.break_streams_after(Some(1));
+    let first = after(&Offset::START).await;
+    for name in &names {
+        fixture.persist_numbered(name, 2..=2).await;
+    }
+    let first: Vec<_> = first.try_collect().await.expect("is read");
+    let second: Vec<_> = after(&first.last().expect("has events").offset).await.try_collect().await.expect("is read");
+    let numbers = [first, second].map(|events| events.iter().map(|event| event.sequence_number.0).collect::<Vec<_>>());
+    assert_eq!(numbers, [[1; 4], [2; 4]]);
+}
