@@ -1,5 +1,5 @@
-//! A lookup table from the names in Akka Persistence (classic and typed), Akka.NET and their plugins to the names in this crate.
+//! The main names of Akka Persistence (classic and typed) and Akka.NET, and their counterparts in this crate.
 //!
-//! See the [`book`](crate::book) for usage and guarantees.
+//! The documentation of each item gives its other Akka names. See the [`book`](crate::book) for usage and guarantees.
 //!
 #![doc = include_str!("akka.md")]

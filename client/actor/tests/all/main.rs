@@ -10,7 +10,6 @@ mod tck_support;
 #[path = "../common/valves.rs"]
 mod valves;
 
-mod akka_table;
 mod bounds;
 mod chaos;
 mod delivering;
