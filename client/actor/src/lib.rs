@@ -11,8 +11,7 @@
 //! - [`durable_state`] stores a state without its history.
 //! - [`testing`] helps to test actors, and [`tck`] tests store implementations.
 //!
-//! Items with an Akka counterpart name it in their documentation, and [`akka`] has a lookup table. This crate uses only the
-//! public client API.
+//! Items with an Akka counterpart name it in their documentation, and [`akka`] lists the main ones.
 
 #![warn(missing_debug_implementations)]
 
