@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 
 use crate::actor_ref::ActorRef;
 use crate::behavior::Behavior;
+use crate::common::context_methods;
 use crate::mailbox::Mailbox;
 use crate::timers::{Timer, Timers};
 
@@ -73,37 +74,7 @@ impl<B: Behavior> Context<B> {
         ActorRef::new(self.mailbox.clone())
     }
 
-    /// Returns `true` while events are being replayed.
-    ///
-    /// Akka: `recoveryRunning`, `IsRecovering`, the negation of `recoveryFinished`
-    #[must_use]
-    pub fn is_recovering(&self) -> bool {
-        self.is_recovering
-    }
-
-    /// Returns the sequence number of the last applied event. After recovery this is the journal's highest sequence number, even
-    /// if replay stopped earlier.
-    ///
-    /// Akka: `lastSequenceNr`, `LastSequenceNr`, `EventSourcedBehavior.lastSequenceNumber`
-    #[must_use]
-    pub fn last_sequence_number(&self) -> SequenceNumber {
-        self.last_sequence_number
-    }
-
-    /// Returns the sequence number that a snapshot saved now would have, which is that of the [last
-    /// event](Self::last_sequence_number).
-    ///
-    /// Akka: `snapshotSequenceNr`, `SnapshotSequenceNr`
-    #[must_use]
-    pub fn snapshot_sequence_number(&self) -> SequenceNumber {
-        self.last_sequence_number
-    }
-
-    /// Returns the sequence number of the snapshot that was last recovered or saved, or 0 if there is none.
-    #[must_use]
-    pub fn last_snapshot_number(&self) -> SequenceNumber {
-        self.last_snapshot_number
-    }
+    context_methods!();
 
     /// Returns the number of events that are being persisted and have not been applied yet. A command handler sees a nonzero
     /// count only after [`persist_async`](crate::Effect::persist_async) or a similar non-blocking effect.

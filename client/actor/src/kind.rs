@@ -11,6 +11,7 @@ use crate::adapter::Format;
 use crate::backoff::Backoff;
 use crate::behavior::Behavior;
 use crate::codec::Cbor;
+use crate::common::kind_methods;
 use crate::format::{Codec, EventFormat, FormatError, STATE_NAME};
 use crate::mailbox::MailboxBound;
 use crate::recovery::Recovery;
@@ -220,14 +221,7 @@ impl<B: Behavior> ActorKind<B> {
         Self::new(make, Format::cbor()).snapshots(Cbor::named(STATE_NAME))
     }
 
-    /// Sets the snapshot codec. Without one, snapshots are neither saved nor loaded, and an actor whose early events were deleted
-    /// after a snapshot [cannot recover](crate::recovery::RecoveryFailure::SnapshotNeeded).
-    ///
-    /// Akka: `snapshotAdapter`, `SnapshotAdapter`
-    #[must_use]
-    pub fn snapshots(self, snapshots: impl Codec<B::State>) -> Self {
-        self.with(|shared| shared.snapshots = Some(Arc::new(snapshots)))
-    }
+    kind_methods!(Shared<B>, B::State);
 
     /// Sets which snapshot and events are recovered at start.
     ///
@@ -259,13 +253,6 @@ impl<B: Behavior> ActorKind<B> {
         self.with(|shared| shared.filtering.set(settings))
     }
 
-    /// Sets a callback for each anomaly that the [replay filter](Self::replay_filter) finds, for example to count them. This is
-    /// in addition to logging.
-    #[must_use]
-    pub fn watch_anomalies(self, watch: impl Fn(&PersistenceId, &Anomaly) + Send + Sync + 'static) -> Self {
-        self.with(|shared| shared.filtering.watch(watch))
-    }
-
     /// Sets how long a recovery may go without progress before it fails. Defaults to 30 s.
     ///
     /// The claim and the snapshot load, including any fallback to older snapshots, must together complete within this time. Each
@@ -280,21 +267,6 @@ impl<B: Behavior> ActorKind<B> {
     pub fn recovery_idle(self, recovery_idle: Duration) -> Self {
         assert!(!recovery_idle.is_zero(), "recovery_idle must not be zero");
         self.with(|shared| shared.recovery_idle = recovery_idle)
-    }
-
-    /// Sets the mailbox capacity: the number of commands that can be queued, including while the actor recovers or persists.
-    /// Defaults to 4096.
-    ///
-    /// When the mailbox is full, senders wait by default, and [`try_tell`](crate::actor_ref::ActorRef::try_tell) fails.
-    ///
-    /// Akka: `stash-capacity`, `withStashCapacity`, `stashCapacity`, `mailbox-capacity`
-    ///
-    /// # Panics
-    /// If `commands` is 0.
-    #[must_use]
-    pub fn mailbox_room(self, commands: usize) -> Self {
-        assert!(commands > 0, "mailbox_room must be at least 1");
-        self.with(|shared| shared.mailbox.capacity = commands)
     }
 
     /// Sets what happens when the mailbox is full. By default the sender waits.
@@ -327,18 +299,6 @@ impl<B: Behavior> ActorKind<B> {
         self.with(|shared| shared.write_retry = write_retry.checked())
     }
 
-    /// Sets the restart policy for actors that fail.
-    ///
-    /// Akka: `onPersistFailure(backoffStrategy)`, `Behaviors.supervise`
-    ///
-    /// # Panics
-    /// If the backoff's jitter is not from 0 to 1.
-    #[must_use]
-    pub fn supervision(self, supervision: Supervision) -> Self {
-        supervision.backoff.check();
-        self.with(|shared| shared.supervision = supervision)
-    }
-
     /// Passivates actors of [`Entities`](crate::registry::Entities) after they have been idle for this long. Disabled by default.
     ///
     /// Akka: `setReceiveTimeout` with `Passivate`, `passivate-idle-entity-after`
@@ -349,11 +309,6 @@ impl<B: Behavior> ActorKind<B> {
 
     pub(crate) fn history(self, history: History) -> Self {
         self.with(|shared| shared.history = history)
-    }
-
-    fn with(mut self, set: impl FnOnce(&mut Shared<B>)) -> Self {
-        set(Arc::make_mut(&mut self.shared));
-        self
     }
 
     pub(crate) fn make(&self, persistence_id: &PersistenceId) -> B {

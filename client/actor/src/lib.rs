@@ -24,6 +24,7 @@ pub mod book;
 mod cell;
 pub mod circuit_breaker;
 pub mod codec;
+mod common;
 pub mod context;
 pub mod delivery;
 pub mod durable_state;

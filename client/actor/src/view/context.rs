@@ -3,6 +3,7 @@
 use cairn_client::{Criteria, PersistenceId, SequenceNumber};
 
 use super::{Update, ViewRef};
+use crate::common::context_methods;
 
 /// The ids of a view and its source journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,36 +76,7 @@ impl<M> ViewContext<M> {
         self.view.clone()
     }
 
-    /// Returns `true` until the first update has ended.
-    ///
-    /// Akka: `recoveryRunning`, `IsRecovering`
-    #[must_use]
-    pub fn is_recovering(&self) -> bool {
-        self.is_recovering
-    }
-
-    /// Returns the sequence number of the event being applied, or else of the last one applied.
-    ///
-    /// Akka: `PersistentView.lastSequenceNr`, `LastSequenceNr`
-    #[must_use]
-    pub fn last_sequence_number(&self) -> SequenceNumber {
-        self.last_sequence_number
-    }
-
-    /// Returns the sequence number that a snapshot saved now would have, which is that of the [last
-    /// event](Self::last_sequence_number).
-    ///
-    /// Akka: `PersistentView.snapshotSequenceNr`, `SnapshotSequenceNr`
-    #[must_use]
-    pub fn snapshot_sequence_number(&self) -> SequenceNumber {
-        self.last_sequence_number
-    }
-
-    /// Returns the sequence number of the snapshot that was recovered or last saved, or 0 if there is none.
-    #[must_use]
-    pub fn last_snapshot_number(&self) -> SequenceNumber {
-        self.last_snapshot_number
-    }
+    context_methods!();
 
     /// Stashes a message until it is unstashed.
     ///

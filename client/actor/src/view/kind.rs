@@ -8,8 +8,10 @@ use futures::FutureExt;
 
 use super::cell::Cell;
 use super::{View, ViewIds, ViewRef};
+use crate::common::kind_methods;
 use crate::format::{Codec, EventFormat};
 use crate::kind::{CAPACITY_DEFAULT, IDLE_DEFAULT, Supervision};
+use crate::mailbox::MailboxBound;
 use crate::recovery::Recovery;
 use crate::replay_filter::{Anomaly, Filtering, ReplayFilterSettings};
 use crate::supervisor::MailboxGuard;
@@ -94,7 +96,7 @@ pub(super) struct Shared<V: View> {
     pub(super) recovery: Recovery,
     pub(super) filtering: Filtering,
     pub(super) update_idle: Duration,
-    mailbox_room: usize,
+    mailbox: MailboxBound,
     pub(super) stash_room: usize,
     pub(super) supervision: Supervision,
 }
@@ -128,18 +130,14 @@ impl<V: View> ViewKind<V> {
             recovery: Recovery::default(),
             filtering: Filtering::default(),
             update_idle: IDLE_DEFAULT,
-            mailbox_room: CAPACITY_DEFAULT,
+            mailbox: MailboxBound::waiting(CAPACITY_DEFAULT),
             stash_room: CAPACITY_DEFAULT,
             supervision: Supervision::default(),
         };
         Self { shared: Arc::new(shared) }
     }
 
-    /// Sets the snapshot codec. Without one, the view does not save, load or delete snapshots.
-    #[must_use]
-    pub fn snapshots(self, snapshots: impl Codec<V::State>) -> Self {
-        self.with(|shared| shared.snapshots = Some(Arc::new(snapshots)))
-    }
+    kind_methods!(Shared<V>, V::State);
 
     /// Sets how the view keeps itself up to date. By default the journal pushes events.
     ///
@@ -178,13 +176,6 @@ impl<V: View> ViewKind<V> {
         self.with(|shared| shared.filtering.set(settings))
     }
 
-    /// Sets a callback for each anomaly that the [replay filter](Self::replay_filter) finds, for example to count them. This is
-    /// in addition to logging.
-    #[must_use]
-    pub fn watch_anomalies(self, watch: impl Fn(&PersistenceId, &Anomaly) + Send + Sync + 'static) -> Self {
-        self.with(|shared| shared.filtering.watch(watch))
-    }
-
     /// Sets the idle timeout of updates. An update fails after one to two times this long without an event. Defaults to 30 s.
     ///
     /// Akka: `recovery-event-timeout`
@@ -197,42 +188,12 @@ impl<V: View> ViewKind<V> {
         self.with(|shared| shared.update_idle = update_idle)
     }
 
-    /// Sets the mailbox capacity. Defaults to 4096.
-    ///
-    /// Akka: `mailbox-capacity`
-    ///
-    /// # Panics
-    /// If `messages` is 0.
-    #[must_use]
-    pub fn mailbox_room(self, messages: usize) -> Self {
-        assert!(messages > 0, "mailbox_room must be at least 1");
-        self.with(|shared| shared.mailbox_room = messages)
-    }
-
     /// Sets the stash capacity. Defaults to 4096. Further messages are dropped with a warning.
     ///
     /// Akka: `stash-capacity`
     #[must_use]
     pub fn stash_room(self, messages: usize) -> Self {
         self.with(|shared| shared.stash_room = messages)
-    }
-
-    /// Sets the restart policy for a view that panics or cannot load its snapshot. During a store outage the view keeps retrying,
-    /// unless restarts are disabled.
-    ///
-    /// Akka: `SupervisorStrategy`
-    ///
-    /// # Panics
-    /// If the backoff's jitter is not from 0 to 1.
-    #[must_use]
-    pub fn supervision(self, supervision: Supervision) -> Self {
-        supervision.backoff.check();
-        self.with(|shared| shared.supervision = supervision)
-    }
-
-    fn with(mut self, set: impl FnOnce(&mut Shared<V>)) -> Self {
-        set(Arc::make_mut(&mut self.shared));
-        self
     }
 
     pub(super) fn make(&self, ids: &ViewIds) -> V {
@@ -270,7 +231,7 @@ impl ActorSystem {
             let message = format!("the view of {persistence_id:?} needs its own id");
             return Err(Error::Invalid { message });
         }
-        let view = ViewRef::new(ViewIds { persistence_id, view_id }, kind.shared.mailbox_room);
+        let view = ViewRef::new(ViewIds { persistence_id, view_id }, kind.shared.mailbox);
         let task = MailboxGuard::of(view.mailbox().clone());
         self.run(Cell::supervise(self.clone(), kind.clone(), view.clone()).map(move |()| drop(task)));
         Ok(view)

@@ -24,12 +24,12 @@ pub(super) enum Request<M> {
 #[debug("ViewRef({:?})", ids.view_id)]
 pub struct ViewRef<M> {
     ids: Arc<ViewIds>,
-    mailbox: Arc<Mailbox<Request<M>>>,
+    actor: ActorRef<Request<M>>,
 }
 
 impl<M> Clone for ViewRef<M> {
     fn clone(&self) -> Self {
-        Self { ids: self.ids.clone(), mailbox: self.mailbox.clone() }
+        Self { ids: self.ids.clone(), actor: self.actor.clone() }
     }
 }
 
@@ -45,9 +45,9 @@ pub enum UpdateError {
 }
 
 impl<M> ViewRef<M> {
-    pub(super) fn new(ids: ViewIds, capacity: usize) -> Self {
-        let mailbox = Arc::new(Mailbox::active(ids.view_id.clone(), MailboxBound::waiting(capacity)));
-        Self { ids: Arc::new(ids), mailbox }
+    pub(super) fn new(ids: ViewIds, bound: MailboxBound) -> Self {
+        let mailbox = Arc::new(Mailbox::active(ids.view_id.clone(), bound));
+        Self { ids: Arc::new(ids), actor: ActorRef::new(mailbox) }
     }
 
     /// Returns the ids of the view and its source journal.
@@ -63,7 +63,7 @@ impl<M> ViewRef<M> {
     /// # Errors
     /// [`TellError::Stopped`] if the view has stopped permanently.
     pub async fn tell(&self, message: M) -> Result<(), TellError<M>> {
-        self.actor().tell(Request::Message(message)).await.map_err(unsent)
+        self.actor.tell(Request::Message(message)).await.map_err(unsent)
     }
 
     /// Sends a message without waiting for mailbox capacity.
@@ -71,7 +71,7 @@ impl<M> ViewRef<M> {
     /// # Errors
     /// [`TellError::Full`] if the mailbox is full, or [`TellError::Stopped`] if the view has stopped permanently.
     pub fn try_tell(&self, message: M) -> Result<(), TellError<M>> {
-        self.actor().try_tell(Request::Message(message)).map_err(unsent)
+        self.actor.try_tell(Request::Message(message)).map_err(unsent)
     }
 
     /// Sends a message that carries a [`ReplyTo`], and waits for the reply. The deadline includes any wait for mailbox capacity.
@@ -84,7 +84,7 @@ impl<M> ViewRef<M> {
     /// # Panics
     /// See [`ActorRef::ask`].
     pub async fn ask<R>(&self, deadline: Duration, message: impl FnOnce(ReplyTo<R>) -> M) -> Result<R, AskError> {
-        self.actor().ask(deadline, |reply_to| Request::Message(message(reply_to))).await
+        self.actor.ask(deadline, |reply_to| Request::Message(message(reply_to))).await
     }
 
     /// Updates the view, and returns the sequence number of the last applied event.
@@ -101,29 +101,25 @@ impl<M> ViewRef<M> {
     /// # Panics
     /// See [`ActorRef::ask`].
     pub async fn update(&self, deadline: Duration, update: Update) -> Result<SequenceNumber, UpdateError> {
-        Ok(self.actor().ask(deadline, |reply_to| Request::Update { update, requested_at: Instant::now(), reply_to }).await??)
+        Ok(self.actor.ask(deadline, |reply_to| Request::Update { update, requested_at: Instant::now(), reply_to }).await??)
     }
 
     /// Asks the view to stop after it has handled the messages already sent. Further messages are refused.
     ///
     /// Akka: `PoisonPill`
     pub fn stop(&self) {
-        self.actor().stop();
+        self.actor.stop();
     }
 
     /// Waits until the view has stopped permanently, and returns the reason.
     ///
     /// Akka: `watch`, `Terminated`
     pub async fn stopped(&self) -> StopReason {
-        self.actor().stopped().await
-    }
-
-    fn actor(&self) -> ActorRef<Request<M>> {
-        ActorRef::new(self.mailbox.clone())
+        self.actor.stopped().await
     }
 
     pub(super) fn mailbox(&self) -> &Arc<Mailbox<Request<M>>> {
-        &self.mailbox
+        &self.actor.mailbox
     }
 }
 
