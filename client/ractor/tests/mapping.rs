@@ -201,7 +201,7 @@ async fn actor_killed_before_its_claim_does_not_take_the_journal() {
     fixture.assert_no_late_claim().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn supervisor_receives_actor_started_after_recovery() {
     const RECOVERY_TIME: Duration = Duration::from_millis(200);
     let (fixture, mut supervised) = (Fixture::new(), Supervised::new().await);

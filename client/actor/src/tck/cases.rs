@@ -95,7 +95,7 @@ pub fn durable_state_cases() -> Vec<Case> {
     of(|group| group == Group::durable_state)
 }
 
-/// Returns the performance cases.
+/// Returns the performance cases. They report their times in [`Measured`](super::Measured), and do not fail for being slow.
 ///
 /// Akka: `JournalPerfSpec`.
 #[must_use]
@@ -265,19 +265,19 @@ macro_rules! store_tests {
             durable_state used_revision_is_refused [];
             durable_state state_serializer_and_manifest_round_trip [];
             durable_state state_is_deleted_regardless_of_its_revision [];
-            performance persist_meets_the_time_limit [Performance, Actors];
-            performance persist_all_meets_the_time_limit [Performance, Actors, AtomicWrites];
-            performance persist_async_meets_the_time_limit [Performance, Actors];
-            performance persist_all_async_meets_the_time_limit [Performance, Actors, AtomicWrites];
-            performance persist_by_10_actors_meets_the_time_limit [Performance, Actors];
-            performance persist_by_25_actors_meets_the_time_limit [Performance, Actors];
-            performance persist_by_50_actors_meets_the_time_limit [Performance, Actors];
-            performance persist_by_100_actors_meets_the_time_limit [Performance, Actors];
-            performance persist_by_200_actors_meets_the_time_limit [Performance, Actors];
-            performance recovery_meets_the_time_limit [Performance, Actors, AtomicWrites];
-            performance recovery_of_2_actors_meets_the_time_limit [Performance, Actors, AtomicWrites];
-            performance recovery_of_4_actors_meets_the_time_limit [Performance, Actors, AtomicWrites];
-            performance deleted_prefix_does_not_slow_a_replay [Performance, AtomicWrites, DeletedPrefix];
+            performance persist_is_measured [Performance, Actors];
+            performance persist_all_is_measured [Performance, Actors, AtomicWrites];
+            performance persist_async_is_measured [Performance, Actors];
+            performance persist_all_async_is_measured [Performance, Actors, AtomicWrites];
+            performance persist_by_10_actors_is_measured [Performance, Actors];
+            performance persist_by_25_actors_is_measured [Performance, Actors];
+            performance persist_by_50_actors_is_measured [Performance, Actors];
+            performance persist_by_100_actors_is_measured [Performance, Actors];
+            performance persist_by_200_actors_is_measured [Performance, Actors];
+            performance recovery_is_measured [Performance, Actors, AtomicWrites];
+            performance recovery_of_2_actors_is_measured [Performance, Actors, AtomicWrites];
+            performance recovery_of_4_actors_is_measured [Performance, Actors, AtomicWrites];
+            performance replay_does_not_fetch_a_deleted_prefix [Performance, AtomicWrites, DeletedPrefix];
         }
     };
     ($(#[$attribute:meta])+ $subject:expr) => {

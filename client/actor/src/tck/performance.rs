@@ -1,8 +1,7 @@
 //! Performance cases: the equivalents of the journal performance specs of Akka and Akka.NET, run with persistent actors.
 //!
-//! Each round must finish, with all events in order, within the time that the [`Effort`](super::Effort) allows. The default is 10
-//! s for 10,000 events, a mean of 1 ms per sequential write. The report compares each measurement with that target, even if more
-//! time is allowed.
+//! A case fails if events are lost or out of order, but not because it is slow: its duration also depends on the machine and its
+//! load. The report compares each measurement with its target, which is a mean of 1 ms per event.
 
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
@@ -24,11 +23,13 @@ const PREFIX_WRITE_EVENTS: u64 = 1_000;
 const REQUEST_ATOMIC_WRITES: u64 = 2;
 /// The target mean time per event: 10 s for 10,000.
 const EVENT_TIME_TARGET: Duration = Duration::from_millis(1);
-/// The maximum slowdown of a replay by a deleted prefix.
+/// How many times the time and the bytes of a replay may grow because of a deleted prefix.
 const PREFIX_FACTOR_MAX: u32 = 10;
 /// The minimum baseline time of a replay.
 const REPLAY_TIME_MIN: Duration = Duration::from_millis(2);
-/// The fastest of this many replays counts. A busy machine slows some of them, but a store that scans the prefix slows all.
+/// The minimum baseline size of a replay.
+const REPLAY_BYTES_MIN: u64 = 1_024;
+/// The cheapest of this many replays counts. Other work disturbs some of them, but a store that scans the prefix does so in all.
 const REPLAY_ATTEMPTS: u32 = 10;
 /// Events after the deleted prefix.
 const LEFT_EVENTS: u64 = 10;
@@ -156,11 +157,7 @@ async fn measured(cx: &CaseContext<'_>, what: &str, events: u64, work: impl Asyn
     for round in 0..effort.rounds {
         let start = Instant::now();
         work(round).await?;
-        let took = start.elapsed();
-        total += took;
-        holds(took <= effort.round_time_max, || {
-            format!("{what}: round {round} took {took:?}, more than {:?}", effort.round_time_max)
-        })?;
+        total += start.elapsed();
     }
     let (rounds, mean) = (effort.rounds, total / effort.rounds.max(1));
     let allowed = effort.round_time_max;
@@ -186,39 +183,39 @@ async fn persisted(cx: &CaseContext<'_>, count: u64, events: u64, waits: Waits) 
     .await
 }
 
-pub(super) async fn persist_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_is_measured(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 1, 1, Waits::Yes).await
 }
 
-pub(super) async fn persist_all_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_all_is_measured(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 1, ATOMIC_WRITE_EVENTS, Waits::Yes).await
 }
 
-pub(super) async fn persist_async_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_async_is_measured(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 1, 1, Waits::No).await
 }
 
-pub(super) async fn persist_all_async_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_all_async_is_measured(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 1, ATOMIC_WRITE_EVENTS, Waits::No).await
 }
 
-pub(super) async fn persist_by_10_actors_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_by_10_actors_is_measured(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 10, 1, Waits::Yes).await
 }
 
-pub(super) async fn persist_by_25_actors_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_by_25_actors_is_measured(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 25, 1, Waits::Yes).await
 }
 
-pub(super) async fn persist_by_50_actors_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_by_50_actors_is_measured(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 50, 1, Waits::Yes).await
 }
 
-pub(super) async fn persist_by_100_actors_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_by_100_actors_is_measured(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 100, 1, Waits::Yes).await
 }
 
-pub(super) async fn persist_by_200_actors_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn persist_by_200_actors_is_measured(cx: &CaseContext<'_>) -> Verdict {
     persisted(cx, 200, 1, Waits::Yes).await
 }
 
@@ -236,15 +233,15 @@ async fn recovered(cx: &CaseContext<'_>, count: u64) -> Verdict {
     .await
 }
 
-pub(super) async fn recovery_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn recovery_is_measured(cx: &CaseContext<'_>) -> Verdict {
     recovered(cx, 1).await
 }
 
-pub(super) async fn recovery_of_2_actors_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn recovery_of_2_actors_is_measured(cx: &CaseContext<'_>) -> Verdict {
     recovered(cx, 2).await
 }
 
-pub(super) async fn recovery_of_4_actors_meets_the_time_limit(cx: &CaseContext<'_>) -> Verdict {
+pub(super) async fn recovery_of_4_actors_is_measured(cx: &CaseContext<'_>) -> Verdict {
     recovered(cx, 4).await
 }
 
@@ -264,21 +261,34 @@ async fn store_range(sample: &Sample<'_>, first: u64, last: u64) -> Verdict {
     Ok(())
 }
 
-/// Returns the fastest of several replays of a range, checking the result of each.
-async fn replay_time(sample: &Sample<'_>, from: u64, to: u64, expected: RangeInclusive<u64>) -> Result<Duration, Violation> {
-    let mut fastest = Duration::MAX;
+/// The least time and the fewest bytes of several replays. The bytes are 0 if the subject does not count them.
+struct Cost {
+    time: Duration,
+    bytes: u64,
+}
+
+/// Replays a range several times, checking each result.
+async fn replay_cost(
+    cx: &CaseContext<'_>,
+    sample: &Sample<'_>,
+    (from, to): (u64, u64),
+    expected: RangeInclusive<u64>,
+) -> Result<Cost, Violation> {
+    let sent_bytes = || cx.subject.sent_bytes().unwrap_or(0);
+    let mut least = Cost { time: Duration::MAX, bytes: u64::MAX };
     for attempt in 0..REPLAY_ATTEMPTS {
-        let start = Instant::now();
+        let (start, sent_before) = (Instant::now(), sent_bytes());
         // Vary the request, so that the store cannot cache the response.
         let replayed = sample.replay(from, to, NO_BOUND - u64::from(attempt)).await?;
-        fastest = fastest.min(start.elapsed());
+        least = Cost { time: least.time.min(start.elapsed()), bytes: least.bytes.min(sent_bytes() - sent_before) };
         let numbers: Vec<_> = replayed.iter().map(|stored| stored.event.sequence_number.0).collect();
         same(&format!("the replay of {from}..={to}"), &numbers, &expected.clone().collect())?;
     }
-    Ok(fastest)
+    Ok(least)
 }
 
-pub(super) async fn deleted_prefix_does_not_slow_a_replay(cx: &CaseContext<'_>) -> Verdict {
+/// A scan of the prefix within the store shows only in the reported time.
+pub(super) async fn replay_does_not_fetch_a_deleted_prefix(cx: &CaseContext<'_>) -> Verdict {
     let events = cx.effort().prefix_events;
     let (plain, prefixed) = (cx.journal("plain"), cx.journal("prefixed"));
     store_range(&plain, 1, LEFT_EVENTS).await?;
@@ -290,12 +300,14 @@ pub(super) async fn deleted_prefix_does_not_slow_a_replay(cx: &CaseContext<'_>) 
         }
         // Ranges that span the prefix, start inside it, and lie within it.
         for (from, to, left) in [(1, NO_BOUND, LEFT_EVENTS), (events / 2, events + 1, 1), (1, events, 0)] {
-            let mean = replay_time(&prefixed, from, to, events + 1..=events + left).await?;
-            let without_prefix = replay_time(&plain, 1, NO_BOUND, 1..=LEFT_EVENTS).await?;
-            let allowed = without_prefix.max(REPLAY_TIME_MIN) * PREFIX_FACTOR_MAX;
-            let what = format!("the fastest replay of {from}..={to} after a {deletion:?} deletion of {events} events");
-            holds(mean <= allowed, || format!("{what} takes {mean:?}, against {without_prefix:?} without a prefix"))?;
-            cx.measured(Measured { what, events: left, rounds: 1, mean, allowed, bar: allowed });
+            let Cost { time, bytes } = replay_cost(cx, &prefixed, (from, to), events + 1..=events + left).await?;
+            let baseline = replay_cost(cx, &plain, (1, NO_BOUND), 1..=LEFT_EVENTS).await?;
+            let what = format!("the cheapest replay of {from}..={to} after a {deletion:?} deletion of {events} events");
+            holds(bytes <= baseline.bytes.max(REPLAY_BYTES_MIN) * u64::from(PREFIX_FACTOR_MAX), || {
+                format!("{what} fetches {bytes} bytes, against {} without a prefix", baseline.bytes)
+            })?;
+            let allowed = baseline.time.max(REPLAY_TIME_MIN) * PREFIX_FACTOR_MAX;
+            cx.measured(Measured { what, events: left, rounds: 1, mean: time, allowed, bar: allowed });
         }
     }
     Ok(())

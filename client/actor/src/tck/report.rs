@@ -93,7 +93,9 @@ impl fmt::Display for Measured {
         let each = |time: &Duration| time.div_f64(self.events.max(1) as f64);
         write!(f, "{what}: {events} events in {mean:.1?} ({rounds} rounds), {:.1?} each; ", each(mean))?;
         write!(f, "the target is {bar:.1?}, {:.1?} each", each(bar))?;
-        if mean > bar {
+        if mean > allowed {
+            write!(f, ": OVER THE LIMIT of {allowed:?}")?;
+        } else if mean > bar {
             write!(f, ": OVER THE TARGET, but within the limit of {allowed:?}")?;
         }
         Ok(())

@@ -82,7 +82,7 @@ pub struct Effort {
     ///
     /// Akka: `measurementIterations`.
     pub rounds: u32,
-    /// The time limit for a round.
+    /// The time limit for a round. The report marks a higher mean, but the case does not fail.
     ///
     /// Akka: `awaitDurationMillis`.
     pub round_time_max: Duration,
@@ -98,7 +98,7 @@ pub struct Effort {
     ///
     /// Akka: `snapshotByteSizeLimit`.
     pub snapshot_bytes_max: usize,
-    /// The timeout of a case.
+    /// The time after which a case is considered to hang.
     pub case_time_max: Duration,
 }
 

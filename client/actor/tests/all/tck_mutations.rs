@@ -441,7 +441,7 @@ async fn each_bug_fails_its_case() {
         (Bug::CountsNumbers, "deleted_events_do_not_count_toward_the_replay_limit"),
         (Bug::ExclusiveBound, "replay_ends_at_its_upper_bound"),
         (Bug::EndsEarly, "unbounded_replay_returns_every_event"),
-        (Bug::RecoveryOmitsLastEvent, "recovery_meets_the_time_limit"),
+        (Bug::RecoveryOmitsLastEvent, "recovery_is_measured"),
         (Bug::ClaimsNothing, "superseded_writer_is_fenced_at_any_number"),
         (Bug::IgnoresFormerEpoch, "conditional_claim_does_not_fence_a_newer_writer"),
         (Bug::FencesFirst, "retry_by_a_superseded_writer_gets_the_original_response"),
@@ -475,7 +475,7 @@ async fn each_bug_fails_its_case() {
         (Bug::StoresCanceledWrite, "atomic_write_stays_atomic_if_its_leader_is_killed_at_any_step"),
         (Bug::StoresCanceledWrite, "atomic_write_canceled_at_any_step_is_counted_or_never_stored"),
         (Bug::DeletesBeforeItSaves, "canceled_large_save_leaves_the_old_or_the_new_snapshot"),
-        (Bug::ScansDeletedEvents, "deleted_prefix_does_not_slow_a_replay"),
+        (Bug::ScansDeletedEvents, "replay_does_not_fetch_a_deleted_prefix"),
         (Bug::KeepsTheFirstSave, "actor_with_events_recovers_the_last_of_consecutive_saves"),
         (Bug::DeletesAllSnapshots, "all_snapshots_within_the_bounds_are_deleted"),
         (Bug::IgnoresAfter, "write_that_expects_another_highest_number_is_refused"),
@@ -495,10 +495,10 @@ async fn each_bug_fails_its_case() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_store_exceeds_the_round_time_limit() {
-    let case = tck::performance_cases().into_iter().find(|case| case.name == "persist_meets_the_time_limit");
+async fn slow_store_passes_and_is_reported() {
+    let case = tck::performance_cases().into_iter().find(|case| case.name == "persist_is_measured");
     let report = tck::examine(&Buggy::new(Bug::WritesSlowly), &case.expect("a case")).await;
-    assert!(matches!(report.outcome, Outcome::Failed(_)) && report.to_string().contains("round 0 took"), "{report}");
+    assert!(report.outcome == Outcome::Passed && report.to_string().contains("OVER THE LIMIT"), "{report}");
 }
 
 #[tokio::test]
