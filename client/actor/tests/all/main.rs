@@ -3,12 +3,6 @@
 
 #[path = "../common/mod.rs"]
 mod common;
-#[path = "../common/metered.rs"]
-mod metered;
-#[path = "../common/tck_support.rs"]
-mod tck_support;
-#[path = "../common/valves.rs"]
-mod valves;
 
 mod bounds;
 mod chaos;
@@ -20,6 +14,7 @@ mod faulty;
 mod formats;
 mod given;
 mod guarded;
+mod metered;
 mod no_restart;
 mod persisting;
 mod query;
@@ -31,6 +26,10 @@ mod saving;
 mod signals;
 mod stopping;
 mod tck_cluster;
+mod tck_embedded;
+mod tck_memory;
 mod tck_mutations;
 mod tck_query_mutations;
+mod tck_support;
 mod timers;
+mod valves;

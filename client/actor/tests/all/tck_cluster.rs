@@ -1,16 +1,13 @@
 //! Runs the TCK against three nodes and kills the leader in the middle of every case.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
-use cairn_actor::ActorSystem;
-use cairn_actor::query::ReadJournal;
-use cairn_actor::store::{Answer, Store};
-use cairn_actor::tck::{self, Capability, Case, Effort, Hook, Outcome, ReadSide, Report, Subject};
-use cairn_client::{Cairn, Payload, PersistenceId, SequenceNumber};
+use cairn_actor::store::Answer;
+use cairn_actor::tck::{self, Capability, Case, Hook, Outcome, Report, Subject};
+use cairn_client::{Cairn, PersistenceId, SequenceNumber};
 use cairn_machine::NodeId;
 use cairn_node::{DuplexNetwork, Io, Listener, Network, Settings};
 use cairn_testkit::{Cluster, Disk, client_address, eventually, member_settings, peer_address, slow_elections};
@@ -18,13 +15,8 @@ use futures::FutureExt;
 use tempfile::TempDir;
 use tokio::sync::Mutex;
 
-use crate::metered::Metered;
-use crate::tck_support;
+use crate::tck_support::{self, Clients, subject_of_clients};
 use crate::valves::{ACKNOWLEDGED, APPLIED, CLIENT, Direction, SENT, Valves};
-
-/// The time limit of a case, excluding its timed rounds, regardless of how many leaders are killed. It does not apply to cases on
-/// disk or with long election timeouts.
-const CASE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Queued behind a command that is at [`ON_ONE_DISK`].
 const QUEUED: &str = "waiting for its turn at the leader";
@@ -58,18 +50,15 @@ impl Network for Valved {
 /// Three nodes, with two clients of them.
 struct ThreeNodes {
     cluster: Mutex<Cluster>,
-    first: Cairn,
-    second: Cairn,
-    meter: Metered,
+    clients: Clients,
     valves: Valves,
     /// The steps at which a write was stopped. A leadership transfer at that moment lets the write through.
     stopped_at: RefCell<BTreeSet<String>>,
     is_leader_killed_in_between: bool,
     /// The cases in which the leader was killed.
     killed_in: RefCell<BTreeSet<String>>,
-    effort: Cell<Effort>,
     /// `None` for in-memory nodes.
-    folder: Option<TempDir>,
+    _folder: Option<TempDir>,
 }
 
 impl ThreeNodes {
@@ -85,34 +74,19 @@ impl ThreeNodes {
             cluster.member(id).network = Arc::new(Valved { caller: id, ..of_clients.clone() });
         }
         cluster.start_all().await;
-        let meter = Metered::new(move |address: String| {
+        let connector = move |address: String| {
             let network = of_clients.clone();
             async move { network.connect(&address).await }
-        });
-        let client = |seed| {
-            let builder = Cairn::builder().endpoints((1..=3).map(client_address)).connector(meter.clone());
-            builder.seed(seed).build().expect("builds")
         };
-        let (first, second) = (client(1), client(2));
-        let (cluster, stopped_at) = (Mutex::new(cluster), RefCell::default());
-        Self {
-            cluster,
-            killed_in: RefCell::default(),
-            first,
-            second,
-            meter,
-            valves,
-            stopped_at,
-            is_leader_killed_in_between: true,
-            effort: Cell::default(),
-            folder,
-        }
+        let clients = Clients::new(|| Cairn::builder().endpoints((1..=3).map(client_address)), connector);
+        let (cluster, stopped_at, killed_in) = (Mutex::new(cluster), RefCell::default(), RefCell::default());
+        Self { cluster, clients, valves, stopped_at, is_leader_killed_in_between: true, killed_in, _folder: folder }
     }
 
     /// Drives a write up to `step`. Returns false if it gets further.
     async fn run_to_step(&self, cluster: &Cluster, step: &str, write: Hook<'_>) -> bool {
         // Find the leader first, so that the valve blocks the write and not leader discovery.
-        self.first.journal("any").expect("a valid id").highest().await.expect("is read");
+        self.clients.first.journal("any").expect("a valid id").highest().await.expect("is read");
         let (leader, before) = eventually("every node has the whole log", async || {
             let statuses = (1..=3).map(|id| (id, cluster.node(id).status().remove(0)));
             let mut leading =
@@ -140,56 +114,18 @@ impl ThreeNodes {
         if step != QUEUED {
             return self.valves.run_until(leader, || is_reached() && is_known(), write, release).await;
         }
-        let ahead = Box::pin(async { drop(self.second.journal("ahead").expect("a valid id").claim().await) });
+        let ahead = Box::pin(async { drop(self.clients.second.journal("ahead").expect("a valid id").claim().await) });
         self.valves.run_until(leader, || is_reached() && is_known(), ahead, release).await
             && self.valves.run_until(leader, || leader.in_flight().commands > 1, write, release).await
     }
 }
 
 impl Subject for ThreeNodes {
-    fn store(&self) -> &dyn Store {
-        &self.first
-    }
-
-    fn second_store(&self) -> &dyn Store {
-        &self.second
-    }
+    subject_of_clients!();
 
     fn highest_at_each_node(&self, persistence_id: &PersistenceId) -> Vec<Answer<'_, SequenceNumber>> {
-        let journals = (1..=3).map(|id| self.second.journal_of(persistence_id.clone()).read_at(client_address(id)));
+        let journals = (1..=3).map(|id| self.clients.second.journal_of(persistence_id.clone()).read_at(client_address(id)));
         journals.map(|journal| async move { Ok(journal.highest().await?.highest) }.boxed()).collect()
-    }
-
-    fn actors(&self) -> Option<ActorSystem> {
-        Some(ActorSystem::new(self.first.clone()))
-    }
-
-    fn read_side(&self) -> Option<Box<dyn ReadSide + '_>> {
-        Some(Box::new(ReadJournal::new(self.second.clone())))
-    }
-
-    fn can(&self, _: Capability) -> bool {
-        true
-    }
-
-    fn unstorable(&self) -> Option<Payload> {
-        Some(tck_support::oversized_payload())
-    }
-
-    fn before<'a>(&'a self, case: &'a str) -> Hook<'a> {
-        let effort = tck_support::effort_for_nodes(case, self.folder.is_some());
-        let is_slow = self.folder.is_some() || cairn_actor::internals::case_named(case).needs.contains(&Capability::Steps);
-        let case_time_max = CASE_TIME_MAX + tck_support::rounds_time_limit(case, effort);
-        self.effort.set(if is_slow { effort } else { Effort { case_time_max, ..effort } });
-        Box::pin(std::future::ready(()))
-    }
-
-    fn effort(&self) -> Effort {
-        self.effort.get()
-    }
-
-    fn sent_bytes(&self) -> Option<u64> {
-        Some(self.meter.bytes())
     }
 
     fn between<'a>(&'a self, case: &'a str) -> Hook<'a> {

@@ -1,39 +1,23 @@
 //! Runs the TCK against an embedded node on disk, restarting it when a case requires that.
-//!
-//! These tests have their own binary because they have time limits. Sync latency depends on the machine, so the strict limits
-//! apply only to the in-memory node.
 
-#[path = "common/metered.rs"]
-mod metered;
-#[path = "common/tck_support.rs"]
-mod tck_support;
-#[path = "common/valves.rs"]
-mod valves;
-
-use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_actor::ActorSystem;
-use cairn_actor::query::ReadJournal;
-use cairn_actor::store::Store;
-use cairn_actor::tck::{self, Capability, Effort, Hook, ReadSide, Subject};
-use cairn_client::{Cairn, Payload};
+use cairn_actor::tck::{self, Hook, Subject};
+use cairn_client::Cairn;
 use cairn_node::Node;
-use metered::Metered;
 use tempfile::TempDir;
 use tokio::sync::Mutex;
-use valves::{ACKNOWLEDGED, APPLIED, CLIENT, SENT, Valves};
+
+use crate::tck_support::{self, Clients, subject_of_clients};
+use crate::valves::{ACKNOWLEDGED, APPLIED, CLIENT, SENT, Valves};
 
 /// A node, with two clients of it.
 struct Embedded {
     /// `None` for an in-memory node.
     folder: Option<TempDir>,
-    effort: Cell<Effort>,
     node: Arc<Mutex<Option<Node>>>,
-    first: Cairn,
-    second: Cairn,
-    meter: Metered,
+    clients: Clients,
     valves: Valves,
 }
 
@@ -49,20 +33,16 @@ impl Embedded {
         let valves = Valves::default();
         let (running_node, fitted) = (Arc::clone(&node), valves.clone());
         // Connect to whichever node instance is currently running.
-        let meter = Metered::new(move |address: String| {
+        let connector = move |address: String| {
             let (node, valves) = (Arc::clone(&running_node), fitted.clone());
             async move {
                 let connect = node.lock().await.as_ref().map(Node::connector);
                 let io = connect.ok_or_else(|| std::io::Error::other("no node is running"))?(address.clone()).await?;
                 Ok(valves.fit(CLIENT, address, io))
             }
-        });
-        let client = |seed| {
-            let builder = Cairn::builder().endpoints([address.clone()]).connector(meter.clone());
-            builder.seed(seed).build().expect("builds")
         };
-        let (first, second) = (client(1), client(2));
-        Self { folder, effort: Cell::default(), node, first, second, meter, valves }
+        let clients = Clients::new(|| Cairn::builder().endpoints([address.clone()]), connector);
+        Self { folder, node, clients, valves }
     }
 }
 
@@ -71,41 +51,7 @@ async fn start(folder: Option<&TempDir>) -> Node {
 }
 
 impl Subject for Embedded {
-    fn store(&self) -> &dyn Store {
-        &self.first
-    }
-
-    fn second_store(&self) -> &dyn Store {
-        &self.second
-    }
-
-    fn actors(&self) -> Option<ActorSystem> {
-        Some(ActorSystem::new(self.first.clone()))
-    }
-
-    fn read_side(&self) -> Option<Box<dyn ReadSide + '_>> {
-        Some(Box::new(ReadJournal::new(self.second.clone())))
-    }
-
-    fn can(&self, _: Capability) -> bool {
-        true
-    }
-
-    fn unstorable(&self) -> Option<Payload> {
-        Some(tck_support::oversized_payload())
-    }
-
-    fn before<'a>(&'a self, case: &'a str) -> Hook<'a> {
-        Box::pin(async { self.effort.set(tck_support::effort_for_nodes(case, self.folder.is_some())) })
-    }
-
-    fn effort(&self) -> Effort {
-        self.effort.get()
-    }
-
-    fn sent_bytes(&self) -> Option<u64> {
-        Some(self.meter.bytes())
-    }
+    subject_of_clients!();
 
     fn disturb(&self) -> Hook<'_> {
         self.restart()
@@ -118,7 +64,7 @@ impl Subject for Embedded {
     fn stop_at<'a>(&'a self, step: &'a str, write: Hook<'a>) -> Hook<'a> {
         Box::pin(async move {
             // Connect first, so that the valve blocks the write and not the handshake.
-            self.first.journal("any").expect("a valid id").highest().await.expect("is read");
+            self.clients.first.journal("any").expect("a valid id").highest().await.expect("is read");
             let node = self.node.lock().await.clone().expect("still running");
             assert!(self.valves.stop_at(step, &node, write).await, "the write completed instead of stopping at: {step}");
         })
@@ -169,12 +115,12 @@ const ABANDONED: usize = 100;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dropped_replays_leave_no_tasks_on_the_node() {
     let embedded = Embedded::new().await;
-    let mut writer = embedded.first.journal("long").expect("a valid id").claim().await.expect("is claimed");
+    let mut writer = embedded.clients.first.journal("long").expect("a valid id").claim().await.expect("is claimed");
     for _ in 0..8 {
         writer.append_all((0..256).map(|_| vec![7; 8 * 1024])).await.expect("is stored");
     }
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
-    let journal = embedded.second.journal("long").expect("a valid id");
+    let journal = embedded.clients.second.journal("long").expect("a valid id");
     let read_some = async || {
         let mut replay = journal.replay(..).start();
         for number in 1..=10 {

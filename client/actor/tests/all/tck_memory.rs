@@ -1,20 +1,14 @@
-//! Runs the TCK against the in-memory cluster. These tests have their own binary because they have time limits.
-
-#[path = "common/metered.rs"]
-mod metered;
-#[path = "common/tck_support.rs"]
-mod tck_support;
+//! Runs the TCK against the in-memory cluster.
 
 use std::cell::Cell;
 
-use cairn_actor::ActorSystem;
-use cairn_actor::query::ReadJournal;
 use cairn_actor::store::Store;
-use cairn_actor::tck::{self, Capability, Case, Effort, Hook, ReadSide, Subject};
+use cairn_actor::tck::{self, Hook, Subject};
+use cairn_client::Cairn;
 use cairn_client::memory::{Fault, MemoryCairn};
-use cairn_client::{Cairn, Payload};
-use metered::Metered;
 use tokio::sync::{Mutex, oneshot};
+
+use crate::tck_support::{self, Clients, subject_of_clients};
 
 const NODES: u16 = 3;
 const NOT_EXECUTED: &str = "with the leader";
@@ -24,19 +18,14 @@ const ACKNOWLEDGED: &str = "answered";
 /// A three-node in-memory cluster. During each case, the leader changes and all connections break.
 struct InMemory {
     cluster: MemoryCairn,
-    first: Cairn,
-    second: Cairn,
-    meter: Metered,
+    clients: Clients,
     leader: Cell<u16>,
 }
 
 impl InMemory {
     fn new() -> Self {
         let cluster = MemoryCairn::with_nodes(NODES);
-        let meter = Metered::new(cluster.clone());
-        let first = cluster.builder().connector(meter.clone()).build().expect("builds");
-        let second = cluster.builder().connector(meter.clone()).seed(1).build().expect("builds");
-        Self { cluster, first, second, meter, leader: Cell::new(0) }
+        Self { clients: Clients::new(|| cluster.builder(), cluster.clone()), cluster, leader: Cell::new(0) }
     }
 
     fn replace_leader(&self) {
@@ -59,38 +48,7 @@ impl InMemory {
 }
 
 impl Subject for InMemory {
-    fn store(&self) -> &dyn Store {
-        &self.first
-    }
-
-    fn second_store(&self) -> &dyn Store {
-        &self.second
-    }
-
-    fn actors(&self) -> Option<ActorSystem> {
-        Some(ActorSystem::new(self.first.clone()))
-    }
-
-    fn read_side(&self) -> Option<Box<dyn ReadSide + '_>> {
-        Some(Box::new(ReadJournal::new(self.second.clone())))
-    }
-
-    fn can(&self, _: Capability) -> bool {
-        true
-    }
-
-    /// Always the full number of events. Extra rounds only refine the measurements, which are meaningless in a debug build.
-    fn effort(&self) -> Effort {
-        if cfg!(debug_assertions) { Effort { rounds: 2, ..Effort::default() } } else { Effort::default() }
-    }
-
-    fn unstorable(&self) -> Option<Payload> {
-        Some(tck_support::oversized_payload())
-    }
-
-    fn sent_bytes(&self) -> Option<u64> {
-        Some(self.meter.bytes())
-    }
+    subject_of_clients!();
 
     fn between<'a>(&'a self, _case: &'a str) -> Hook<'a> {
         self.disturb()
@@ -181,19 +139,7 @@ async fn hooks_run_before_a_case_has_written_and_after_it() {
     assert_eq!(subject.1.into_inner(), [(format!("before {case}"), false), (format!("after {case}"), true)]);
 }
 
-async fn assert_within_time_limits(cases: &[Case]) {
-    tck_support::assert_passed("in memory", &tck::run(&InMemory::new(), cases).await);
-}
-
-/// Split in two because each half saturates one core.
 #[tokio::test]
-async fn first_half_of_the_performance_cases_meets_the_time_limits() {
-    let cases = tck::performance_cases();
-    assert_within_time_limits(&cases[..cases.len() / 2]).await;
-}
-
-#[tokio::test]
-async fn second_half_of_the_performance_cases_meets_the_time_limits() {
-    let cases = tck::performance_cases();
-    assert_within_time_limits(&cases[cases.len() / 2..]).await;
+async fn performance_cases_pass() {
+    tck_support::assert_passed("in memory", &tck::run(&InMemory::new(), &tck::performance_cases()).await);
 }
