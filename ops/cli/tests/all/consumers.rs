@@ -223,7 +223,10 @@ fn command_that_outlives_the_ack_timeout_is_stopped_and_its_events_are_delivered
     setup.append("a", &["one"]);
     // The `sleep` holds standard output open, so this returns only if it is stopped too.
     let ended = setup.drain(&[], "if [ -e hung ]; then cat; else touch hung; sleep 600; echo late; fi");
-    assert!(ended.err.contains("outlived the group's ack timeout of 2s") && ended.err.contains("--ack-timeout"), "{ended:?}");
+    assert!(
+        ["did not answer a batch", "ack timeout of 2s", "--ack-timeout"].iter().all(|part| ended.err.contains(part)),
+        "{ended:?}"
+    );
     assert_eq!(payloads(&ended.ok()), ["a:one"]);
 }
 

@@ -207,7 +207,12 @@ impl Member<'_> {
                 batch.fail(failure);
             }
             Err(reason) => {
-                eprint_line(format_args!("cairn: stopping the command on {}: {}", subject(&batch), self.explain(reason)));
+                eprint_line(format_args!(
+                    "cairn: stopping the command on {}: {reason}. If a batch needs more than the group's ack timeout of {}, raise \
+                     that with `cairn consumer set --ack-timeout`",
+                    subject(&batch),
+                    humantime::format_duration(self.ack_timeout)
+                ));
                 process.stop().await;
             }
         }
@@ -219,18 +224,6 @@ impl Member<'_> {
         self.stopping.cancelled().await;
         eprint_line(format_args!("cairn: finishing the current batch; a second signal kills the command"));
         std::future::pending().await
-    }
-
-    /// Adds the remedy to the reason why a batch was revoked.
-    fn explain(&self, reason: String) -> String {
-        if !reason.contains("ack timeout") {
-            return format!("the member has lost the batch ({reason})");
-        }
-        format!(
-            "it has outlived the group's ack timeout of {}, so its events will come again in smaller batches; to raise it, \
-             use `cairn consumer set --ack-timeout`",
-            humantime::format_duration(self.ack_timeout)
-        )
     }
 
     /// Resolves once the group has nothing to deliver.
