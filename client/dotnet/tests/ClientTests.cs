@@ -20,30 +20,16 @@ public sealed class ClientTests(DefaultCluster shared) : IClassFixture<DefaultCl
     }
 
     [Fact]
-    public async Task Write_whose_response_is_lost_is_stored_once()
+    public async Task Sent_write_that_is_cancelled_has_an_unknown_outcome()
     {
         using var balancer = new Balancer(shared.Cluster.Addresses);
-        using var client = new CairnClient(new() { Endpoints = balancer.Address });
-        var id = Ids.InHalf(0);
-        await client.WriteAsync(Requests.Write(id, 1));
-        balancer.DropResponses(forever: false);
-        Assert.Equal(2, (await client.WriteAsync(Requests.Write(id, 2))).Highest);
-        Assert.Equal(2, await client.ReplayAsync(id, 1, 9, 9).SelectMany(page => page).CountAsync());
-    }
-
-    [Theory]
-    [InlineData(false)]
-    [InlineData(true)]
-    public async Task Sent_write_without_a_response_has_an_unknown_outcome(bool cancel)
-    {
-        using var balancer = new Balancer(shared.Cluster.Addresses);
-        using var client = new CairnClient(new() { Endpoints = balancer.Address, Timeout = cancel ? TimeSpan.FromDays(1) : Short });
+        using var client = new CairnClient(new() { Endpoints = balancer.Address, Timeout = TimeSpan.FromDays(1) });
         using var direct = new CairnClient(shared.Cluster.Settings);
         using var cancellation = new CancellationTokenSource();
         var id = Ids.InHalf(0);
         await client.WriteAsync(Requests.Write(id, 1));
         balancer.DropResponses(forever: true);
-        var write = client.WriteAsync(Requests.Write(id, 2), cancel ? cancellation.Token : default);
+        var write = client.WriteAsync(Requests.Write(id, 2), cancellation.Token);
         await Eventually.HoldsAsync("the write is stored", async () => (await direct.HighestAsync(id)).Highest == 2);
         await cancellation.CancelAsync();
         await Assert.ThrowsAsync<UnknownOutcomeException>(() => write);

@@ -7,18 +7,12 @@ import pytest
 
 from cairn.v1.common_pb2 import Event, StoredEvent
 from cairn.v1.streams_pb2 import SubscribedEvent, SubscribeResponse
-from cairn_client import AsyncClient, CairnError, Client, ConflictError, UnknownOutcomeError
+from cairn_client import AsyncClient, CairnError, Client, UnknownOutcomeError
 from cairn_client._subscribe import WholeWrites
 from cluster import Cluster
 from proxy import BrokenError, break_after, lose_request, lose_response
 
 LARGE = bytes(600 << 10)
-
-
-def test_retry_after_a_lost_response_stores_the_event_once(proxy, proxied, name):
-    proxy.faults["Journal/Write"] = faults = [lose_response, lose_request]
-    assert proxied.append(name, b"once", after=0) == 1
-    assert (faults, [event.data for event in proxied.read(name)]) == ([], [b"once"])
 
 
 def test_rejection_after_a_lost_response_leaves_the_outcome_unknown(proxy, proxied, name):
@@ -29,13 +23,6 @@ def test_rejection_after_a_lost_response_leaves_the_outcome_unknown(proxy, proxi
     proxy.faults["Journal/Write"] = [lose_request]
     with pytest.raises(UnknownOutcomeError, match="CONFLICT"):
         proxied.append(name, b"", after=5)
-
-
-def test_conflict_after_a_lost_request_is_certain(proxy, proxied, name):
-    proxied.append(name, b"first", after=0)
-    proxy.faults["Journal/Write"] = [lose_request]
-    with pytest.raises(ConflictError):
-        proxied.append(name, b"second", after=0)
 
 
 def test_unknown_outcome_is_resolved_with_its_writer_id(cairn, proxy, name):

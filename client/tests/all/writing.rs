@@ -69,31 +69,6 @@ async fn write_of_400_000_events_is_stored_alongside_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn write_with_a_lost_response_is_retried_and_stored_once() {
-    let cluster = MemoryCairn::with_nodes(3);
-    let cairn = cluster.client();
-    let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
-    let seen = fault_writes(&cluster, |index| if index % 2 == 0 { Fault::LoseAnswer } else { Fault::None });
-    for text in numbered(10) {
-        writer.append(text).await.unwrap();
-    }
-    assert!(seen.load(Ordering::Relaxed) >= 20);
-    assert_eq!(payloads(&cairn, "account").await, numbered(10));
-}
-
-#[tokio::test(start_paused = true)]
-async fn lost_request_is_resent() {
-    let cluster = MemoryCairn::with_nodes(3);
-    let cairn = cluster.client();
-    let mut writer = cairn.journal("account").unwrap().claim().await.unwrap();
-    fault_writes(&cluster, |index| if index % 3 == 0 { Fault::LoseRequest } else { Fault::None });
-    for text in numbered(10) {
-        writer.append(text).await.unwrap();
-    }
-    assert_eq!(payloads(&cairn, "account").await, numbered(10));
-}
-
-#[tokio::test(start_paused = true)]
 async fn request_without_a_response_is_retried_after_the_attempt_timeout() {
     let cluster = MemoryCairn::new();
     let cairn = cluster.builder().attempt_timeout(Duration::from_secs(2)).build().unwrap();

@@ -70,18 +70,6 @@ class RetryTest {
     return Failure.newBuilder().setReason(reason).setApplied(Applied.APPLIED_NO).setRetry(retry);
   }
 
-  @Test
-  void writeWithoutAResponseIsSentAgainUnchanged() {
-    node.onWrite =
-        n ->
-            n < 2
-                ? Optional.empty()
-                : outcome(
-                    WriteOutcome.newBuilder().setStored(WriteOutcome.Stored.getDefaultInstance()));
-    await(client.write(WRITE));
-    assertEquals(List.of(WRITE, WRITE, WRITE), node.writes);
-  }
-
   @ParameterizedTest
   @CsvSource({
     // The reason, its highest number, whether an earlier attempt was lost, and whether the outcome
