@@ -328,7 +328,7 @@ impl Dispatcher {
         let record = &mut self.members.get_mut(&member)?.record;
         self.is_assignment_stale |= record.is_suspect();
         record.succeeded((!has_recovered).then_some(batch), events, now - sent.at < timeout / 4);
-        self.failures.succeeded();
+        self.failures.succeeded(!has_recovered);
         for Part { id, events } in sent.parts {
             self.end_failure(&id);
             match (self.buffer.finish(&id, events), sent.failed_after.filter(|_| sent.suspects > 0)) {

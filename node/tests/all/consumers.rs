@@ -412,14 +412,15 @@ async fn figures_without_members_follow_undeletes_and_skips() {
 async fn stopped_group_stays_stopped_across_a_restart_until_its_limit_is_raised() {
     let mut cluster = Cluster::bootstrap_stable(1, 1).await;
     create(&cluster, GroupSettings { attempts_max: 1, parked_max: 1, ..GroupSettings::default() }).await;
-    let mut member = Member::join(&cluster, 1, 0).await;
     for (id, state) in [("bad1", GroupState::Running), ("bad2", GroupState::Stopped)] {
         write(&cluster, id, [tagged(1)]).await;
         write(&cluster, id, [tagged(2)]).await;
+        let mut member = Member::join(&cluster, 1, 0).await;
         tokio::select! {
             seen = member.take_except(usize::MAX, (id, 2)) => unreachable!("{seen:?}"),
             _ = until(&cluster, "it is blamed", |group| group.parked.len() == 1 && group.state() == state) => {}
         }
+        member.leave().await;
     }
     restart(&mut cluster).await;
     write(&cluster, "good", [tagged(1)]).await;

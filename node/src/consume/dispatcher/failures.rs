@@ -20,8 +20,10 @@ use crate::consume::record::{HOLDS_BYTES_MAX, PARKED_BYTES_MAX};
 
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(50);
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// A write that has failed this often without blame has been through an outage. One event that gets through may not be its end.
+/// After this many single writes have failed in a row without blame, one event that gets through may not be the end of an outage.
 const OUTAGE_FAILURES: u32 = 6;
+/// So no write is blamed until this many batches have succeeded.
+const RECOVERY_SUCCESSES: u32 = 5;
 const ERROR_BYTES_MAX: usize = 200;
 const FAILING_LISTED_MAX: usize = 100;
 /// Errors of failing ids are not stored.
@@ -30,7 +32,7 @@ const EARLIER_ERROR: &str = "it failed before the group's coordinator changed";
 /// The failures of an id's oldest write.
 #[derive(Default)]
 struct Failing {
-    /// A failure counts only after the success of a later batch than this. See [`Search`].
+    /// See [`Search`].
     failed_after: BatchId,
     /// Its failures, and those that count against it. Both are 0 after an operator's retry.
     failures: u32,
@@ -45,8 +47,10 @@ pub(super) struct Failures {
     parked: usize,
     /// Whether a write has failed alone and found no room among the failing ids, with no success since.
     is_full: bool,
-    /// Whether a write has failed alone and was not to blame, with no success since.
-    outage_suspected: bool,
+    /// The writes that have failed alone and were not to blame, since the last success.
+    unexplained: u32,
+    /// The batches that must still succeed before a write is blamed again.
+    successes_awaited: u32,
     /// Whether an id must be parked, and there is no room.
     pub is_stopped: bool,
     last_error: String,
@@ -73,8 +77,14 @@ impl Failures {
         self.failing[id].failed_after
     }
 
-    pub(super) fn succeeded(&mut self) {
-        (self.is_full, self.outage_suspected) = (false, false);
+    /// `is_evidence` is false for a write that had failed alone.
+    pub(super) fn succeeded(&mut self, is_evidence: bool) {
+        if self.unexplained >= OUTAGE_FAILURES && self.successes_awaited == 0 {
+            self.successes_awaited = RECOVERY_SUCCESSES;
+        }
+        self.successes_awaited =
+            if self.failing.is_empty() { 0 } else { self.successes_awaited.saturating_sub(is_evidence.into()) };
+        (self.is_full, self.unexplained) = (false, 0);
     }
 }
 
@@ -100,7 +110,9 @@ impl Dispatcher {
         let sent = self.take_sent(member, batch, now)?;
         let (events, Sent { mut parts, failed_after, .. }) = (sent.events(), sent);
         let record = &mut self.members.get_mut(&member)?.record;
-        let is_blamed = parts.len() == 1 && failed_after.is_some_and(|batch| record.has_worked_after(batch));
+        let is_blamed = parts.len() == 1
+            && self.failures.successes_awaited == 0
+            && failed_after.is_some_and(|batch| record.has_worked_after(batch));
         record.failed(penalty.max((!is_blamed).into()), now);
         self.is_assignment_stale |= record.is_suspect();
         error.clone_into(&mut self.failures.last_error);
@@ -112,7 +124,7 @@ impl Dispatcher {
         } else if self.buffer.journal(&parts[0].id).oldest_write_events() < events {
             self.search_next(member, parts, failed_after);
         } else {
-            self.failures.outage_suspected |= !is_blamed;
+            self.failures.unexplained = self.failures.unexplained.saturating_add((!is_blamed).into());
             if self.has_room_to_fail(&parts[0].id) {
                 self.fail_alone(member, &parts[0].id, failed_after, is_blamed, now);
             } else {
@@ -136,9 +148,6 @@ impl Dispatcher {
         let write = failing.entry(id.clone()).or_insert_with(|| Failing { failed_after, ..Failing::default() });
         (write.failures, write.attempts) = (write.failures.saturating_add(1), write.attempts.saturating_add(is_blamed.into()));
         write.error.clone_from(last_error);
-        if is_blamed && write.failures - write.attempts >= OUTAGE_FAILURES {
-            write.failed_after = self.last_batch;
-        }
         if is_blamed && write.attempts >= self.settings.attempts_max {
             if *parked < self.settings.parked_max as usize && self.buffer.hold_bytes_with(id, last_error) <= PARKED_BYTES_MAX {
                 self.buffer.hold(id, HoldState::Parked(last_error.clone()));
@@ -183,7 +192,7 @@ impl Dispatcher {
             _ if self.paused != PauseReason::None => GroupState::Paused,
             Failures { is_stopped: true, .. } => GroupState::Stopped,
             _ if self.members.is_empty() => GroupState::NoMembers,
-            Failures { outage_suspected: true, failing, .. }
+            Failures { unexplained: 1.., failing, .. }
                 if !failing.is_empty() && !self.members.values().any(|member| member.record.is_working()) =>
             {
                 GroupState::BackingOff
