@@ -13,6 +13,13 @@ fn fixture() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../backup/testdata/archive-v1")
 }
 
+/// A restore records itself in its archive, so no test restores the fixture itself.
+pub fn copy_of_fixture(root: &ClusterDir) -> PathBuf {
+    let copy = root.cluster().with_file_name("fixture");
+    assert!(std::process::Command::new("cp").arg("-r").args([&fixture(), &copy]).status().expect("cp runs").success());
+    copy
+}
+
 /// The names of the fixture's objects.
 fn objects() -> Vec<String> {
     let mut names = vec!["cairn-archive".to_owned()];
@@ -29,7 +36,7 @@ fn archive_of_version_1_restores() {
     let root = ClusterDir::new();
     let dir = root.cluster();
     let cluster = Cluster::not_started(&dir, &Cluster::create(&dir, &["--nodes", "1"]), 1);
-    let archive = Archive::in_directory(&fixture());
+    let archive = Archive::in_directory(&copy_of_fixture(&root));
     let listed = archive.run(&["-o", "json", "backup", "ls", "--from"]).json();
     assert_eq!((&listed["shards"], listed["points"].as_array().map(Vec::len)), (&2.into(), Some(2)), "{listed}");
     let read = |id| texts(&cluster.run(&["-o", "json", "journal", "read", id]).ok());

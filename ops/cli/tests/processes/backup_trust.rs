@@ -297,7 +297,7 @@ fn restore_warns_of_read_models_and_its_command_lists_the_journals_that_went_bac
 fn restore_prints_no_secret() {
     const SECRET: &str = "a-secret-that-is-long-enough";
     let root = ClusterDir::new();
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../backup/testdata/archive-v1");
+    let fixture = crate::backup_corruption::copy_of_fixture(&root);
     let settings = [format!("cluster.secret={SECRET}"), format!("cluster.secret_accepted={SECRET}2")];
     for format in ["table", "json"] {
         let dir = root.cluster().with_file_name(format);
