@@ -38,6 +38,8 @@ pub(super) fn run(arguments: &DeterminismArguments) -> anyhow::Result<bool> {
     }
     println!("running {seeds} seeds in a fresh process and after {behind} warm-up runs");
     let mut reused = Traces::of(all.clone(), behind, shape)?;
+    // A fresh process would block on its pipe during the warm-up runs, which its watchdog takes for a hang.
+    reused.printed.fill_buf().context("wait for the warm-up runs")?;
     let mut repeated = 0;
     for seed in all {
         let mut fresh = Traces::of(seed..seed + 1, 0, shape)?;

@@ -40,6 +40,8 @@ pub(crate) struct Record {
     pub counted_events: Vec<u64>,
     #[prost(uint64, repeated, tag = "13")]
     pub waiting: Vec<u64>,
+    #[prost(bool, tag = "15")]
+    pub stopped: bool,
 }
 
 /// An id whose events are finished up to the one before this.
