@@ -168,7 +168,7 @@ impl Drill {
         self.await_good_events(target, RECOVERY_MAX)
             .await
             .map_err(|(property, what)| (property, format!("one member hangs: {what}")))?;
-        self.await_figures(target, "after an outage").await
+        self.await_figures(target, "after an outage").await.map(drop)
     }
 
     /// The poison is at the start of the backlog, in one run, or anywhere.
@@ -178,14 +178,21 @@ impl Drill {
         // Each is coprime to the number of ids.
         let stride = *rng.pick(&[1, 1, 29]);
         self.write(target, (0..IDS).map(|index| (index, (from..from + count).contains(&(index * stride % IDS)))), rng).await?;
-        let consume = async {
-            self.resume(target, PauseReason::Operator).await?;
-            self.await_figures(target, "with poison").await
-        };
-        self.with_members(target, consume).await?;
-        // Events whose acknowledgement is not stored yet would return to the lag.
-        self.set_paused(target, false).await;
-        self.fail_over(target).await
+        let mut is_paused = true;
+        loop {
+            let consume = async {
+                if std::mem::take(&mut is_paused) {
+                    self.resume(target, PauseReason::Operator).await?;
+                }
+                self.await_figures(target, "with poison").await
+            };
+            let described = self.with_members(target, consume).await?;
+            // Events whose acknowledgement is not stored would return to the lag. A leadership transfer may come before this save.
+            self.set_paused(target, false).await;
+            if self.describe(target).await?.coordinator == described.coordinator {
+                return self.fail_over(target).await;
+            }
+        }
     }
 
     /// Both restored clusters give the same sequence numbers and positions to new events.
@@ -281,7 +288,7 @@ impl Drill {
             sleep(POLL_INTERVAL).await;
         }
         self.epochs.update(|(highest, _)| (highest, highest));
-        self.await_figures(target, "after a failover, without members").await
+        self.await_figures(target, "after a failover, without members").await.map(drop)
     }
 
     /// G7.
@@ -311,11 +318,11 @@ impl Drill {
     }
 
     /// G8. Any poison must have been delivered.
-    async fn await_figures(&self, target: &Target, when: &str) -> Result<(), Finding> {
+    async fn await_figures(&self, target: &Target, when: &str) -> Result<ConsumerGroup, Finding> {
         let end = Instant::now() + FIGURES_MAX;
         loop {
             let group = self.describe(target).await?;
-            let Some(truth) = self.events.borrow().contradict(&group) else { return Ok(()) };
+            let Some(truth) = self.events.borrow().contradict(&group) else { return Ok(group) };
             if Instant::now() > end {
                 return Err(("G8", format!("{when}, it has {truth}, but is described as {group:?}")));
             }
@@ -324,7 +331,7 @@ impl Drill {
     }
 
     /// Runs two members during `steps`, and then drops their streams.
-    async fn with_members(&self, target: &Target, steps: impl Future<Output = Result<(), Finding>>) -> Result<(), Finding> {
+    async fn with_members<T>(&self, target: &Target, steps: impl Future<Output = Result<T, Finding>>) -> Result<T, Finding> {
         let member = async |number: usize| {
             for client in target.consumers.iter().cycle().skip(number) {
                 self.consume(client.clone(), number).await?;
@@ -335,7 +342,7 @@ impl Drill {
         tokio::select! {
             biased;
             outcome = steps => outcome,
-            outcome = try_join(member(0), member(1)) => outcome.map(drop),
+            outcome = try_join(member(0), member(1)) => Err(outcome.expect_err("members end only with a finding")),
         }
     }
 
