@@ -132,7 +132,8 @@ class MigrationTest {
       String[] convert = {
         "migrate", "offsets", postgres.url(), "--of", "events", "--projection", "it's-carts"
       };
-      postgres.query(fixture.cluster().run(convert));
+      // The output includes the notes on standard error.
+      postgres.query(fixture.cluster().run(convert).replaceAll("(?m)^cairn: .*$", ""));
       project(fixture.kit(), postgres, CairnReadJournal.IDENTIFIER, 45);
       assertEquals(
           "1800|1800", postgres.query("SELECT count(*), count(DISTINCT seen.*) FROM seen"));
