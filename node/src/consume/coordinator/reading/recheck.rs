@@ -43,6 +43,8 @@ pub(super) enum Rechecked {
         from: SequenceNumber,
         events: u64,
         oldest: Option<Timestamp>,
+        /// Whether the journal may have been undeleted.
+        is_revised: bool,
     },
     Backlog(Count),
 }
@@ -94,7 +96,8 @@ impl<'a> Reading<'a> {
             let (from, positions, known) = (hold.number, buffer.waiting_positions(hold), hold.known_events());
             return Some(self.admitted(async move {
                 let head = reader.core.shard_of(&id).head(&id).await?;
-                let is_intact = head.deleted_to < from && head.revisions == 0;
+                let is_revised = head.revisions > 0;
+                let is_intact = head.deleted_to < from && !is_revised;
                 let (mut next, mut events, mut oldest) = (Some(from), 0, None);
                 while let Some(from) = next {
                     let (page, rest) = reader.journal(&id, from, positions.clone(), PAGE).await?;
@@ -104,7 +107,7 @@ impl<'a> Reading<'a> {
                         (next, events) = (None, known);
                     }
                 }
-                Ok(Found::Rechecked(Rechecked::Held { id, from, events, oldest }))
+                Ok(Found::Rechecked(Rechecked::Held { id, from, events, oldest, is_revised }))
             }));
         }
         while let Some(&shard) = pass.shards.last() {
@@ -129,9 +132,10 @@ impl<'a> Reading<'a> {
             Rechecked::Buffered(marks) => {
                 self.deleted += marks.into_iter().map(|(id, to)| dispatcher.put_back(id, to) as u64).sum::<u64>()
             }
-            Rechecked::Held { id, from, events, oldest } => {
+            Rechecked::Held { id, from, events, oldest, is_revised } => {
                 let vanished = dispatcher.buffer.recount(&id, from, events, oldest.map(|oldest| self.known_or_now(oldest)));
-                self.deleted = self.deleted.saturating_add_signed(vanished);
+                // A failover also leaves a hold with more events than it has counted, because its shard has counted the rest.
+                self.deleted = self.deleted.saturating_add_signed(if is_revised { vanished } else { vanished.max(0) });
                 if dispatcher.buffer.holds().get(&id).is_some_and(|hold| !hold.is_on_disk()) {
                     dispatcher.end_failure(&id);
                 }
