@@ -93,7 +93,7 @@ impl fmt::Display for NotReady {
             Self::Recovering(percent) => write!(f, "recovering {percent}%"),
             Self::WaitingForCluster => f.write_str("waiting_for_cluster"),
             Self::UnconfirmedDirectory(why) => write!(f, "unconfirmed_directory ({why})"),
-            // CLIs of all versions compare the whole text of these two.
+            // The CLI of release 0.3.0 compares the whole text of these two.
             Self::Removed => f.write_str("removed"),
             Self::Leaving(shard) => write!(f, "leaving (shard {shard})"),
             Self::NoLeader(shard) => write!(f, "no_leader (shard {shard})"),

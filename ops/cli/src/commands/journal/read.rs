@@ -2,7 +2,7 @@
 
 use anyhow::{Context, anyhow};
 use cairn_api::Freshness;
-use cairn_api::readiness::NotReady;
+use cairn_api::v1::NotReadyKind;
 use cairn_client::{Error, Journal};
 use cairn_machine::{PersistenceId, SequenceNumber, ShardId, StoredEvent, TimeRange, Timestamp};
 use clap::Args;
@@ -80,18 +80,17 @@ impl FromNode {
             return Err(anyhow!(ExitError::new(Exit::Unavailable, reason)));
         }
         // A node that was removed while it was down has not applied the removal. It learns of it from its peers.
-        let reports = |reason: NotReady| status.not_ready.contains(&reason.to_string());
-        let has_left = |shard| {
-            reports(NotReady::Removed) || u16::try_from(shard).is_ok_and(|shard| reports(NotReady::Leaving(ShardId(shard))))
-        };
-        let without_vote =
-            status.shard_states.iter().filter(|shard| !shard.voters.contains(&status.node_id) || has_left(shard.shard));
+        let reports = |wanted| status.not_ready_reasons().any(|(kind, _)| kind == wanted);
+        let is_removed = reports(NotReadyKind::Removed);
+        let without_vote = status.shard_states.iter().filter(|shard| is_removed || !shard.voters.contains(&status.node_id));
         let without_vote: Vec<_> = without_vote.map(|shard| shard.shard.to_string()).collect();
         if self.local && !without_vote.is_empty() {
             eprint_line(format_args!(
                 "{address} is not a voter in shard {}: its data for that shard may be incomplete or missing",
                 without_vote.join(", ")
             ));
+        } else if self.local && reports(NotReadyKind::Leaving) {
+            eprint_line(format_args!("{address} is leaving the cluster: its data may be incomplete or missing"));
         }
         Ok(node.source(if self.local { Freshness::Local } else { Freshness::Strong }))
     }
