@@ -58,6 +58,8 @@ pub(super) struct Size {
 struct ShardProgress {
     /// The last position that was read. It is never inside the matching events of an atomic write.
     cursor: Position,
+    /// The furthest position that any coordinator has read.
+    read: Position,
     /// Every matching event up to here is finished, unless its id is held.
     finished: Position,
     /// The events that pages have supplied up to those two positions.
@@ -70,6 +72,11 @@ struct ShardProgress {
 }
 
 impl ShardProgress {
+    /// Whether a new coordinator would get this event only through a hold.
+    fn has_passed(&self, event: &Event) -> bool {
+        event.index.is_none() || event.position <= self.finished
+    }
+
     fn add_oldest(&mut self, event: &Event) {
         self.oldest.extend(event.index.map(|index| (event.position, (event.timestamp, index))));
     }
@@ -92,8 +99,11 @@ pub(super) struct Buffer {
 
 impl Buffer {
     pub(super) fn new(group: &StoredGroup) -> Self {
-        let shard = |at: &u64| ShardProgress { cursor: Position(*at), finished: Position(*at), ..ShardProgress::default() };
-        let shards = group.finished.iter().map(shard).collect();
+        let shard = |(finished, read): (&u64, &u64)| {
+            let (finished, read) = (Position(*finished), Position(*read));
+            ShardProgress { cursor: finished, read, finished, ..ShardProgress::default() }
+        };
+        let shards = group.finished.iter().zip(&group.read).map(shard).collect();
         Self { journals: HashMap::new(), holds: holds::from_record(group), shards, size: Size::default() }
     }
 
@@ -146,7 +156,8 @@ impl Buffer {
                 hold.waiting += u64::from(hold.is_new(event.position));
             }
         }
-        self.shards[shard].cursor = reached;
+        let shard = &mut self.shards[shard];
+        (shard.cursor, shard.read) = (reached, shard.read.max(reached));
         new
     }
 
@@ -168,7 +179,8 @@ impl Buffer {
     /// Finishes an id's `count` oldest events. Returns whether it has more.
     pub(super) fn finish(&mut self, id: &PersistenceId, count: usize) -> bool {
         if let Some(hold) = self.holds.get_mut(id)
-            && let Some(last) = self.journals[id].events.range(..count).rfind(|event| event.index.is_none())
+            && let Journal { shard, events, .. } = &self.journals[id]
+            && let Some(last) = events.range(..count).rfind(|event| self.shards[*shard].has_passed(event))
         {
             (hold.number, hold.position) = (SequenceNumber(last.number.0 + 1), Position(last.position.0 + 1));
         }
@@ -207,6 +219,7 @@ impl Buffer {
         let of_shards = |value: fn(&ShardProgress) -> u64| self.shards.iter().map(value).collect();
         StoredGroup {
             finished: of_shards(|shard| shard.finished.0),
+            read: of_shards(|shard| shard.read.0),
             counted: of_shards(|shard| shard.cursor.0),
             counted_events: of_shards(|shard| {
                 (shard.read_events - shard.finished_events).saturating_sub(shard.dropped.values().sum())

@@ -185,7 +185,7 @@ mod tests {
 
     fn hold(position: u64) -> StoredHold {
         let (persistence_id, error) = ("a".to_owned(), Some("no".to_owned()));
-        StoredHold { persistence_id, sequence_number: 7, position, error, last_sequence_number: 8, waiting: 0 }
+        StoredHold { persistence_id, sequence_number: 7, position, error, last_sequence_number: 8, ..StoredHold::default() }
     }
 
     fn group() -> StoredGroup {

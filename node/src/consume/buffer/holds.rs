@@ -24,6 +24,8 @@ pub(in crate::consume) struct Hold {
     pub(super) waiting: u64,
     /// An earlier coordinator has counted `waiting` up to here.
     counted_to: Position,
+    /// Whether the event that it waits at has been deleted, and has left `waiting`.
+    is_first_deleted: bool,
     shard: usize,
 }
 
@@ -71,7 +73,8 @@ pub(super) fn from_record(group: &StoredGroup) -> BTreeMap<PersistenceId, Hold> 
             failing_to: Some(SequenceNumber(stored.last_sequence_number)).filter(|last| last.0 > 0),
             timestamp: None,
             waiting: stored.waiting,
-            counted_to: Position(if stored.waiting > 0 { group.read[shard] } else { 0 }),
+            counted_to: Position(if stored.waiting > 0 { stored.counted_to.unwrap_or(group.read[shard]) } else { 0 }),
+            is_first_deleted: false,
             shard,
         };
         (id, hold)
@@ -130,10 +133,11 @@ impl Buffer {
         id: &PersistenceId,
         from: SequenceNumber,
         events: u64,
-        oldest: Option<Timestamp>,
+        oldest: Option<(SequenceNumber, Timestamp)>,
     ) -> i64 {
         let Some(hold) = self.holds.get_mut(id).filter(|hold| hold.number == from) else { return 0 };
-        hold.timestamp = oldest;
+        hold.timestamp = oldest.map(|(_, time)| time);
+        hold.is_first_deleted = oldest.is_none_or(|(number, _)| number != from);
         if events == 0 && hold.error().is_none() {
             hold.state = HoldState::CaughtUp;
         }
@@ -149,7 +153,8 @@ impl Buffer {
         let (waiting, counted_to) = self.holds.get(id).map(|old| (old.waiting, old.counted_to)).unwrap_or_default();
         let failing_to = Some(journal.events[journal.oldest_write_events() - 1].number);
         let (timestamp, waiting, shard) = (Some(timestamp), waiting + count as u64, journal.shard);
-        self.holds.insert(id.clone(), Hold { number, position, state, failing_to, timestamp, waiting, counted_to, shard });
+        let hold = Hold { number, position, state, failing_to, timestamp, waiting, counted_to, is_first_deleted: false, shard };
+        self.holds.insert(id.clone(), hold);
         self.remove(id, count);
     }
 
@@ -171,8 +176,8 @@ impl Buffer {
         let hold = self.holds.get_mut(id).expect("it is held");
         hold.state = HoldState::CatchingUp;
         if skips {
-            (hold.number.0, hold.position.0, hold.waiting) =
-                (hold.number.0 + 1, hold.position.0 + 1, hold.waiting.saturating_sub(1));
+            let waiting = hold.waiting.saturating_sub(u64::from(!hold.is_first_deleted));
+            (hold.number.0, hold.position.0, hold.waiting) = (hold.number.0 + 1, hold.position.0 + 1, waiting);
         }
     }
 
@@ -191,23 +196,27 @@ impl Buffer {
     /// save sends the part of the record from its first change to its last.
     pub(super) fn stored_holds(&mut self) -> Vec<StoredHold> {
         let Self { holds, journals, shards, .. } = self;
-        // The buffered events that the shard's progress does not cover.
-        let covered = |id: &PersistenceId, hold: &Hold| {
-            let is_covered = |event: &Event| event.index.is_none() || event.position <= shards[hold.shard].finished;
-            journals.get(id).map_or(0, |journal| journal.events.partition_point(is_covered) as u64)
+        // The id's events in the buffer, if only the hold would bring the oldest one back.
+        let buffered = |id: &PersistenceId, hold: &Hold| {
+            let events = journals.get(id).map(|journal| &journal.events);
+            events.filter(|events| shards[hold.shard].has_passed(&events[0])).map_or(0, |events| events.len() as u64)
         };
         holds.retain(|id, hold| {
             let shard = &shards[hold.shard];
             let is_ahead = hold.position.0 > shard.finished.0 + 1 || hold.counted_to > shard.cursor;
-            hold.is_on_disk() || covered(id, hold) > 0 || is_ahead
+            hold.is_on_disk() || buffered(id, hold) > 0 || is_ahead
         });
-        let stored = |(id, hold): (&PersistenceId, &Hold)| StoredHold {
-            persistence_id: id.to_string(),
-            sequence_number: hold.number.0,
-            position: hold.position.0,
-            error: hold.error().map(str::to_owned),
-            last_sequence_number: hold.failing_to.map_or(0, |last| last.0),
-            waiting: hold.waiting + covered(id, hold),
+        let stored = |(id, hold): (&PersistenceId, &Hold)| {
+            let shard = &shards[hold.shard];
+            StoredHold {
+                persistence_id: id.to_string(),
+                sequence_number: hold.number.0,
+                position: hold.position.0,
+                error: hold.error().map(str::to_owned),
+                last_sequence_number: hold.failing_to.map_or(0, |last| last.0),
+                waiting: hold.waiting + buffered(id, hold),
+                counted_to: Some(shard.cursor.max(hold.counted_to).0).filter(|to| *to < shard.read.0),
+            }
         };
         let mut stored = Vec::from_iter(holds.iter().map(stored));
         stored.sort_by_key(|hold| hold.error.is_some());

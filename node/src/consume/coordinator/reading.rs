@@ -46,8 +46,6 @@ enum Found {
 type Read<'a> = BoxFuture<'a, Result<(Found, Instant), Failure>>;
 
 struct ShardReads {
-    /// The furthest position that any coordinator has read.
-    read: Position,
     backlog: Backlog,
     /// No page starts before this.
     next_at: Instant,
@@ -76,14 +74,14 @@ pub(super) struct Reading<'a> {
 impl<'a> Reading<'a> {
     pub(super) fn new(reader: Reader<'a>, group: &StoredGroup) -> Self {
         let now = Instant::now();
-        let shard = |(shard, read): (usize, &u64)| {
+        let shard = |(shard, finished): (usize, &u64)| {
             let mut backlog = Backlog::default();
-            if let Some(counted) = group.counted.get(shard).filter(|counted| **counted > group.finished[shard]) {
+            if let Some(counted) = group.counted.get(shard).filter(|counted| *counted > finished) {
                 backlog.count(Position(*counted), group.counted_events[shard]);
             }
-            ShardReads { read: Position(*read), backlog, next_at: now, at_end: None, next_time: None, doubtful_to: Position(0) }
+            ShardReads { backlog, next_at: now, at_end: None, next_time: None, doubtful_to: Position(0) }
         };
-        let (share, shards) = (reader.core.limits.group_memory.share(), group.read.iter().enumerate().map(shard).collect());
+        let (share, shards) = (reader.core.limits.group_memory.share(), group.finished.iter().enumerate().map(shard).collect());
         Self {
             reader,
             share,
@@ -100,7 +98,6 @@ impl<'a> Reading<'a> {
     /// Completes the progress of the buffer.
     pub(super) fn add_to(&self, progress: &mut StoredGroup) {
         for (shard, reads) in self.shards.iter().enumerate() {
-            progress.read.push(reads.read.0);
             progress.counted[shard] = reads.backlog.counted_to().map_or(progress.counted[shard], |counted| counted.0);
             progress.counted_events[shard] += reads.backlog.events();
         }
@@ -285,7 +282,6 @@ impl<'a> Reading<'a> {
             false => page.reached.0.saturating_sub(known_to.0) - positions().filter(is_new).count() as u64,
         };
         self.deleted = self.deleted.saturating_add_signed(reads.backlog.read(positions(), page.reached));
-        reads.read = reads.read.max(page.reached);
         if page.is_at_end {
             reads.at_end = Some(started);
             reads.next_at = Instant::now()

@@ -46,7 +46,8 @@ fn has(batch: &Batch, name: &PersistenceId, number: u64) -> bool {
 impl World {
     fn new(members: usize, parked_max: u32) -> Self {
         let settings = record::settings(GroupSettings { parked_max, ..GroupSettings::default() }).expect("is valid");
-        let group = StoredGroup { settings: Some(settings), finished: vec![0; SHARDS], ..StoredGroup::default() };
+        let (finished, read) = (vec![0; SHARDS], vec![0; SHARDS]);
+        let group = StoredGroup { settings: Some(settings), finished, read, ..StoredGroup::default() };
         let dispatcher = Dispatcher::new(&group);
         let (logs, written, finished) = Default::default();
         let mut world = Self {
@@ -82,9 +83,7 @@ impl World {
 
     /// Replaces the coordinator by one that starts from its record.
     fn restart(&mut self) {
-        let StoredGroup { finished, holds, counted, .. } = self.dispatcher.buffer.progress();
-        let read =
-            counted.iter().enumerate().map(|(shard, at)| self.group.read.get(shard).map_or(*at, |read| *read.max(at))).collect();
+        let StoredGroup { finished, holds, read, .. } = self.dispatcher.buffer.progress();
         self.group = StoredGroup { finished, holds, read, stopped: self.dispatcher.is_stopped(), ..self.group.clone() };
         self.dispatcher = Dispatcher::new(&self.group);
         self.members.clear();
@@ -114,6 +113,8 @@ impl World {
             let positions = self.dispatcher.buffer.waiting_positions(hold);
             let is_wanted = |(other, event): &&(PersistenceId, Event)| positions.contains(&event.position) && other == name;
             let found = Vec::from_iter(self.logs[shard_of(name)].iter().filter(is_wanted).cloned());
+            // Deleted events are found by the difference.
+            assert_eq!(hold.known_events().unwrap_or(0), found.len() as u64, "{name} has miscounted its events: {hold:?}");
             let (name, (page, rest)) = (name.clone(), found.split_at(whole(&found)));
             let page = page.iter().map(|(_, event)| event.clone()).collect();
             self.deleted += self.dispatcher.add_caught_up(name, page, rest.first().map(|(_, event)| event.number), self.now);

@@ -42,7 +42,7 @@ pub(super) enum Rechecked {
         id: PersistenceId,
         from: SequenceNumber,
         events: u64,
-        oldest: Option<Timestamp>,
+        oldest: Option<(SequenceNumber, Timestamp)>,
         /// Whether the journal may have been undeleted.
         is_revised: bool,
     },
@@ -102,7 +102,7 @@ impl<'a> Reading<'a> {
                 while let Some(from) = next {
                     let (page, rest) = reader.journal(&id, from, positions.clone(), PAGE).await?;
                     (next, events, oldest) =
-                        (rest, events + page.len() as u64, oldest.or(page.first().map(|first| first.timestamp)));
+                        (rest, events + page.len() as u64, oldest.or(page.first().map(|first| (first.number, first.timestamp))));
                     if let Some(known) = known.filter(|_| is_intact && oldest.is_some()) {
                         (next, events) = (None, known);
                     }
@@ -133,8 +133,9 @@ impl<'a> Reading<'a> {
                 self.deleted += marks.into_iter().map(|(id, to)| dispatcher.put_back(id, to) as u64).sum::<u64>()
             }
             Rechecked::Held { id, from, events, oldest, is_revised } => {
-                let vanished = dispatcher.buffer.recount(&id, from, events, oldest.map(|oldest| self.known_or_now(oldest)));
-                // A failover also leaves a hold with more events than it has counted, because its shard has counted the rest.
+                let oldest = oldest.map(|(number, time)| (number, self.known_or_now(time)));
+                let vanished = dispatcher.buffer.recount(&id, from, events, oldest);
+                // A hold that was stored without a count also has more events than it knows of.
                 self.deleted = self.deleted.saturating_add_signed(if is_revised { vanished } else { vanished.max(0) });
                 if dispatcher.buffer.holds().get(&id).is_some_and(|hold| !hold.is_on_disk()) {
                     dispatcher.end_failure(&id);
