@@ -202,6 +202,8 @@ bugs! {
         "The network between clients and nodes occasionally flips a bit.",
     FollowerSkips "follower-skips" ["follows"]
         "A node occasionally skips a position in a shard follow.",
+    StaleBlock "stale-block" ["follows"]
+        "A block lacks the newest writes of its range.",
     ClientSkips "client-skips" ["follows"]
         "A client drops some events of a shard follow.",
     DeposedRead "deposed-read" ["J1" "J5" "J6" "J8"]

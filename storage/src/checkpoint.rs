@@ -132,7 +132,7 @@ impl Checkpoint {
     }
 }
 
-/// Scans up to one frame of rows starting at `from`. Empty at the end. It skips the time index.
+/// Scans up to one frame of rows starting at `from`. Empty at the end. It skips the time index and the blocks.
 ///
 /// Corruption does not fail the store. Otherwise one node's repair could stop its peers, over data that no client has requested.
 pub(crate) fn next_rows(view: &dyn KeyspaceView, from: &[u8]) -> Result<Vec<Row>, StoreError> {

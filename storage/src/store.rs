@@ -13,6 +13,7 @@
 //! - No engine call runs on the caller's runtime. They all go through [`Blocking`].
 
 mod apply;
+mod blocks;
 mod cache;
 mod corruption;
 mod error;
@@ -29,6 +30,7 @@ mod state;
 mod subscribers;
 mod time_index;
 mod watches;
+mod watermark_table;
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -46,7 +48,6 @@ use crate::read_progress::ReadTracker;
 use crate::seeded::Seeded;
 use corruption::CorruptionMark;
 use gc::mass_deletion::MassDeletion;
-use gc::positions::PositionGc;
 pub(crate) use install_lock::InstallLock;
 use read::queue::ReadQueue;
 use state::State;
@@ -70,6 +71,7 @@ pub use watches::{EventFilter, EventWatch};
 pub use apply::state_machine::{CairnStateMachine, StateMachine};
 pub use settings::StoreSettings;
 
+pub(crate) use blocks::unbuilt_after_install;
 pub(crate) use flush::sorted_run::chunk_rows;
 pub(crate) use generations::{drop_other_generations, make_current, read_meta};
 pub(crate) use purge::redacted;
@@ -146,6 +148,7 @@ pub(crate) struct Inner {
     /// A checkpoint install has ended and may have left an unused generation behind.
     has_leftover_generation: AtomicBool,
     wake_flusher: Arc<Notify>,
+    wake_backfill: Arc<Notify>,
     progress: watch::Sender<Progress>,
     failure: watch::Sender<Option<StoreError>>,
     durable: Option<watch::Receiver<Option<u64>>>,
@@ -170,6 +173,7 @@ pub(crate) struct Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         self.wake_flusher.notify_one();
+        self.wake_backfill.notify_one();
     }
 }
 
@@ -195,6 +199,7 @@ impl ShardStore {
         store.set_low_on_space(store.inner.settings.is_low_on_space);
         flush::start(&store.inner);
         time_index::start_backfill(&store.inner);
+        start_backfill(&store.inner);
         Ok(store)
     }
 
@@ -288,6 +293,13 @@ impl ShardStore {
     pub fn deletions(&self) -> (u64, u64) {
         let state = self.inner.state();
         (state.generation, state.deletions)
+    }
+
+    /// Flushed events whose blocks are still to be built. Reading them in commit order is slower until then.
+    #[must_use]
+    pub fn events_without_blocks(&self) -> u64 {
+        let state = self.inner.state();
+        state.unbuilt.as_ref().map_or_else(|| state.first_position().0 - 1, |unbuilt| unbuilt.end.0 - unbuilt.start.0)
     }
 
     /// A record, as of the applied state.
@@ -402,9 +414,8 @@ impl Inner {
         let progress = Progress { applied: opened.meta.applied, flushed: opened.meta.applied };
         let newest = newest_position(&opened.meta.shard);
         let seed = Seeded(settings.hash_seed);
-        let position_gc = PositionGc::new(settings.hash_seed, newest);
         let mut state = State::new(opened.keyspace, opened.generation, opened.meta, &settings);
-        state.times = opened.times;
+        (state.times, state.unbuilt) = (opened.times, opened.unbuilt);
         Self {
             shard,
             opened_bytes: opened.disk_bytes.into(),
@@ -420,12 +431,13 @@ impl Inner {
             readers: purge::Readers::default(),
             has_leftover_generation: AtomicBool::new(false),
             wake_flusher: Arc::new(Notify::new()),
+            wake_backfill: Arc::new(Notify::new()),
             progress: watch::Sender::new(progress),
             failure: watch::Sender::new(None),
             durable,
             subscribers: Subscribers::new(newest, settings.subscriptions_max, seed),
             watches: Watches::new(newest),
-            reclaim: Mutex::new(gc::events::Queue::new(opened.removals, opened.rows_removed, position_gc)),
+            reclaim: Mutex::new(gc::events::Queue::new(opened.removals, opened.rows_removed, settings.hash_seed, newest)),
             mass_deletion: Mutex::new(MassDeletion::new(settings.mass_deletion_events_min, Instant::now())),
             corruption: CorruptionMark::new(opened.corruption),
             corruptions: AtomicU64::new(0),
@@ -496,19 +508,21 @@ impl Inner {
         let progress = Progress { applied: meta.applied, flushed: meta.applied };
         let newest = newest_position(&meta.shard);
         let times = TimeIndex::read(&*keyspace, meta.shard.next_position)?;
+        let unbuilt = blocks::read_unbuilt(&*keyspace)?;
         let mut new = State::new(keyspace, generation, meta, &self.settings);
-        new.times = times;
+        (new.times, new.unbuilt) = (times, unbuilt);
         new.heads.bytes_max = self.state().heads.bytes_max;
         let old = std::mem::replace(&mut *self.state_mut(), new);
         self.corruption.reset();
         // A freshly installed generation contains no deleted rows.
-        *self.reclaim() = gc::events::Queue::new(removals, 0, PositionGc::new(self.settings.hash_seed, newest));
+        *self.reclaim() = gc::events::Queue::new(removals, 0, self.settings.hash_seed, newest);
         // Order matters: a reader that waited for an entry asks for the newest position next.
         self.watches.reset(newest);
         self.subscribers.reset(newest);
         self.progress.send_replace(progress);
         drop(old);
         self.wake_flusher.notify_one();
+        self.wake_backfill.notify_one();
         Ok(())
     }
 
@@ -522,6 +536,19 @@ impl Inner {
             _ = progress.changed() => Ok(()),
         }
     }
+}
+
+/// Starts the task that completes each generation's watermark table, and then its blocks. It ends when the store is dropped.
+fn start_backfill(inner: &Arc<Inner>) {
+    let (weak, wake) = (Arc::downgrade(inner), Arc::clone(&inner.wake_backfill));
+    tokio::spawn(async move {
+        let _guard = flush::FailOnPanic(weak.clone());
+        let mut awaits_space = false;
+        while weak.strong_count() > 0 {
+            while watermark_table::scan_step(&weak).await || blocks::backfill::step(&weak, &mut awaits_space).await {}
+            wake.notified().await;
+        }
+    });
 }
 
 /// The position of the newest event, or 0 if there is none.

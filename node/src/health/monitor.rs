@@ -220,6 +220,8 @@ impl Monitor {
 
     #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
     fn poll(&self, metrics: &[ShardMetrics], seen: &mut [LastSample], events: &mut EventLog) {
+        let events_without_blocks: u64 = self.core.shards.iter().map(|shard| shard.store().events_without_blocks()).sum();
+        self.core.metrics.events_without_blocks.set(events_without_blocks as f64);
         let mut reasons = Vec::new();
         if self.failed.borrow().is_some() {
             reasons.push(NotReady::Failed);

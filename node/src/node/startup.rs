@@ -99,7 +99,8 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Acceptor, mut random: 
     release_log_pins(settings, &log, &groups, resources);
 
     // A cold read by position can take seconds, so one thread is reserved for the lookups that writes wait for.
-    let permits = StorePermits { flush: Arc::new(Semaphore::new(1)), position: Arc::new(Semaphore::new(BLOCKING_THREADS - 1)) };
+    let [flush, position, backfill] = [1, BLOCKING_THREADS - 1, 1].map(|permits| Arc::new(Semaphore::new(permits)));
+    let permits = StorePermits { flush, position, backfill };
     let known_peers = peer_hints::read(&*components.fs, opening.dir).await;
     let quarantined = Arc::default();
     // Concurrently, so that a shard waiting for a checkpoint does not block the others.
@@ -209,6 +210,7 @@ fn watch_for_failure(opening: &Opening<'_>, log: &Log, group: &Group, quarantine
 struct StorePermits {
     flush: Arc<Semaphore>,
     position: Arc<Semaphore>,
+    backfill: Arc<Semaphore>,
 }
 
 /// A shard's random seeds, drawn from the node's RNG.
@@ -241,6 +243,7 @@ async fn open_shard(
         is_low_on_space: opening.disk.known().nearly_full,
         flush_permits: permits.flush,
         position_permits: permits.position,
+        backfill_permits: permits.backfill,
         hash_seed: seeds.hash,
         state_machine: Arc::clone(&components.state_machine),
         applied: components.applied.clone(),

@@ -81,6 +81,7 @@ pub(crate) struct Metrics {
     certificate_expiry: GaugeVec,
     pub read_only: Gauge,
     pub journals_to_reclaim: Gauge,
+    pub events_without_blocks: Gauge,
     pub corruption: IntCounter,
     pub scrubs: IntCounter,
     pub compacted_bytes: IntCounter,
@@ -175,6 +176,8 @@ impl Metrics {
             ),
             journals_to_reclaim: node
                 .gauge("cairn_journals_to_reclaim", "Journals whose permanently deleted events await garbage collection."),
+            events_without_blocks: node
+                .gauge("cairn_events_without_blocks", "Flushed events that still lack their copy for reads in commit order."),
             corruption: node
                 .counter("cairn_corruption_detected_total", "Corruptions detected in stored data, plus diverged replicas."),
             scrubs: node.counter("cairn_scrubs_total", "Completed checksum passes over all files of the state store."),

@@ -234,6 +234,7 @@ async fn metrics_have_the_names_that_dashboards_use() {
         "cairn_uptime_seconds",
         "cairn_disk_free_bytes",
         "cairn_journals_to_reclaim",
+        "cairn_events_without_blocks",
         "cairn_read_only 0",
         "cairn_corruption_detected_total 0",
         "cairn_grpc_requests_total{code=\"Ok\",method=\"Journal/Write\"}",

@@ -16,9 +16,10 @@ use crate::blocking::BlockingExt;
 use crate::engine::{EngineError, IoPriority, Keyspace, RunRow};
 use crate::entry::EntryId;
 use crate::keys::meta::{self, Membership, Meta};
-use crate::keys::{Family, chunk};
+use crate::keys::{Family, block, chunk};
 use crate::store::{
     Generation, Inner, InstallLock, ShardStore, StoreError, TimeIndex, chunk_rows, drop_other_generations, make_current,
+    unbuilt_after_install,
 };
 
 /// Lower bound on the size of one ingested run.
@@ -404,8 +405,9 @@ impl Builder {
             return Err(refused("its positions end early"));
         }
         // Written last: a keyspace without this row counts as empty.
-        let mut row = std::iter::once((meta::key(), Some(meta::encode(&meta))));
-        self.keyspace.ingest(&mut row).map_err(|error| self.ingest_error(error))?;
+        let unbuilt = unbuilt_after_install(&meta.shard).as_ref().map(block::unbuilt_row);
+        let rows = std::iter::once((meta::key(), meta::encode(&meta))).chain(unbuilt);
+        self.keyspace.ingest(&mut rows.map(|(key, value)| (key, Some(value)))).map_err(|error| self.ingest_error(error))?;
         Ok(CompleteCheckpoint { next: self.next, keyspace: self.keyspace, meta, times: self.times })
     }
 }

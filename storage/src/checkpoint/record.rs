@@ -66,7 +66,7 @@ impl Record {
             }
             Family::Removal => Self::Removal(removal::decode_key(key)?, removal::decode(value)?),
             Family::Beginning => Self::Beginning(beginning::decode(key, value)?),
-            Family::Time => return Ok(Vec::new()),
+            Family::Time | Family::Block => return Ok(Vec::new()),
             Family::Repair => Self::Repair(revision::decode_key(key)?.0, Repair::decode(value)?),
             Family::Audit => Self::Audit(AuditEntry::decode(value)?),
             Family::SourceOffset => source_offset::decode(value).map(|(source, runs)| Self::SourceOffsets(source, runs))?,

@@ -16,6 +16,7 @@
 //! | 12 | `revision` | journal, sequence number | `Repair` | replaced; deleted by a purge below `removed_to` |
 //! | 13 | `audit` | time, digest | `AuditEntry` | once |
 //! | 14 | `source_offset` | source, first offset, first position | runs of offsets and positions | once |
+//! | 15 | `block` | tag, last position, first position | compressed writes | once; rewritten or deleted after deletions |
 //!
 //! Invariants
 //! - Integers are big-endian, so keys sort numerically.
@@ -25,6 +26,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod beginning;
+pub mod block;
 pub mod chunk;
 pub mod head;
 pub mod meta;
@@ -77,11 +79,13 @@ pub enum Family {
     Audit = 13,
     /// `source_offset`
     SourceOffset = 14,
+    /// `block`
+    Block = 15,
 }
 
 impl Family {
     /// Every family, in key order.
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::Meta,
         Self::Head,
         Self::Name,
@@ -96,6 +100,7 @@ impl Family {
         Self::Repair,
         Self::Audit,
         Self::SourceOffset,
+        Self::Block,
     ];
 
     /// The family of a key, or `None` if its first byte is unknown.
@@ -196,13 +201,13 @@ mod tests {
     #[test]
     fn family_ordinals_are_stable() {
         let ordinals: Vec<u8> = Family::ALL.iter().map(|family| *family as u8).collect();
-        assert_eq!(ordinals, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14]);
+        assert_eq!(ordinals, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15]);
         for family in Family::ALL {
             assert_eq!(Family::of(&family.start()), Some(family));
         }
         assert_eq!(Family::of(&[]), None);
         assert_eq!(Family::of(&[0]), None);
-        assert_eq!(Family::of(&[15]), None);
+        assert_eq!(Family::of(&[16]), None);
     }
 
     #[test]

@@ -37,7 +37,7 @@ pub(crate) fn rows(tag: &str, events: impl Iterator<Item = Tagged>) -> impl Iter
     })
 }
 
-fn escaped(tag: &str) -> Vec<u8> {
+pub(super) fn escaped(tag: &str) -> Vec<u8> {
     let mut out = Vec::with_capacity(tag.len() + 2);
     for byte in tag.bytes() {
         out.push(byte);
@@ -98,7 +98,7 @@ pub(crate) fn decode_key(key: &[u8]) -> Result<(&[u8], Position), DecodeError> {
     Ok((tag, Position(u64::from_be_bytes(*position))))
 }
 
-fn unescaped(bytes: &[u8]) -> Result<String, DecodeError> {
+pub(super) fn unescaped(bytes: &[u8]) -> Result<String, DecodeError> {
     const WHAT: &str = "tag in a key";
     let mut out = Vec::with_capacity(bytes.len());
     let mut rest = bytes;

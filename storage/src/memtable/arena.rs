@@ -75,6 +75,11 @@ impl Arena {
         self.back_from(chain, chain.newest)
     }
 
+    /// The same, as indexes into all writes in position order.
+    pub(crate) fn indexes_backward(&self, chain: Chain) -> impl Iterator<Item = usize> {
+        self.indexes_back_from(chain, chain.newest)
+    }
+
     /// The writes that follow a number below `to`, newest first. The first one holds `to`, if any does.
     pub(crate) fn backward_from(&self, chain: Chain, to: SequenceNumber) -> impl Iterator<Item = &StoredWrite> {
         let start = self.strides_from(chain, to).next().unwrap_or(chain.newest);
@@ -96,8 +101,12 @@ impl Arena {
     }
 
     fn back_from(&self, chain: Chain, start: u32) -> impl Iterator<Item = &StoredWrite> {
+        self.indexes_back_from(chain, start).map(|index| &self.writes[index])
+    }
+
+    fn indexes_back_from(&self, chain: Chain, start: u32) -> impl Iterator<Item = usize> {
         let earlier = move |index: &u32| (*index != chain.oldest).then(|| self.links[*index as usize]);
-        std::iter::successors((chain.len > 0).then_some(start), earlier).map(|index| &self.writes[index as usize])
+        std::iter::successors((chain.len > 0).then_some(start), earlier).map(|index| index as usize)
     }
 }
 

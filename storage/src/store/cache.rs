@@ -21,7 +21,7 @@ use prefixes::PrefixCache;
 /// The capacity of the caches of persistence ids and of watermarks, which take a few megabytes each.
 const NAMES_CACHED_MAX: u64 = 64 * 1024;
 /// The capacity of the slice cache, at 6 bytes per journal. Every read filtered by slice looks up the slice of every journal.
-const SLICES_CACHED_MAX: u64 = 1024 * 1024;
+pub(super) const SLICES_CACHED_MAX: u64 = 1024 * 1024;
 
 /// The read caches of one generation.
 pub(crate) struct Caches {

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use super::generations::set_corrupt;
 use super::{Generation, Inner, ShardStore, StoreError};
 use crate::blocking::BlockingExt;
+use crate::engine::Keyspace;
 
 /// How a store is known to be corrupt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +80,16 @@ impl Inner {
     pub(crate) fn record_error_in(&self, generation: u64, error: StoreError) -> StoreError {
         let is_replaced = self.state().generation != generation;
         if is_replaced && matches!(error, StoreError::Corrupt { .. }) { error } else { self.record_error(error) }
+    }
+
+    /// Records the error of a background read of `keyspace`. It does not stop the node, because no client has asked for that data.
+    pub(super) fn report_background_error(&self, keyspace: &Arc<dyn Keyspace>, error: &StoreError) {
+        if Arc::ptr_eq(keyspace, &self.keyspace()) {
+            match error {
+                StoreError::Corrupt { what } => self.mark_corrupt(Corruption::Row, what),
+                other => self.mark_corrupt(Corruption::File, &other.to_string()),
+            }
+        }
     }
 
     pub(super) fn mark_corrupt(&self, corruption: Corruption, what: &str) {

@@ -2,6 +2,7 @@
 
 pub(super) mod sorted_run;
 
+use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,7 +15,7 @@ use super::error::StoreError;
 use super::gc::events::{self, Workload};
 use super::gc::scheduler::compact_if_due;
 use super::state::Frozen;
-use super::{Generation, Inner, ShardStore, drop_other_generations};
+use super::{Generation, Inner, ShardStore, blocks, drop_other_generations};
 use crate::blocking::BlockingExt;
 use crate::engine::{Keyspace, RunRow};
 use crate::entry::EntryId;
@@ -144,14 +145,12 @@ fn removals_due(weak: &Weak<Inner>) -> Option<Instant> {
     state.removals_due(delay, delay * delays_max).filter(|_| state.may_freeze())
 }
 
-/// Freezes the active memtable if its deletions are due.
-fn freeze_removals(weak: &Weak<Inner>) {
-    if removals_due(weak).is_none_or(|due| Instant::now() < due) {
-        return;
-    }
+/// Freezes the active memtable if its deletions are due, or the backfill of blocks waits for it.
+fn freeze_if_due(weak: &Weak<Inner>) {
+    let are_removals_due = removals_due(weak).is_some_and(|due| Instant::now() >= due);
     let Some(inner) = weak.upgrade() else { return };
     let mut state = inner.state_mut();
-    if state.may_freeze() {
+    if (are_removals_due || state.backfill_awaits_flush()) && state.may_freeze() {
         state.freeze();
     }
 }
@@ -171,7 +170,7 @@ impl Drop for FailOnPanic {
 
 /// Does the next unit of work. Returns false if there is none, or if the store was dropped.
 async fn work(weak: &Weak<Inner>) -> bool {
-    freeze_removals(weak);
+    freeze_if_due(weak);
     let Some(inner) = weak.upgrade() else { return false };
     if inner.check().is_err() {
         return false;
@@ -194,7 +193,7 @@ async fn work(weak: &Weak<Inner>) -> bool {
             inner.flush_oldest(index).await
         }
         None => {
-            if inner.reclaim().journals() == 0 {
+            if !inner.reclaim().has_work() {
                 compact_if_due(&inner).await;
                 // Merging position records uses space before it reclaims any, so skip it on a nearly full disk.
                 if inner.is_low_on_space.load(Ordering::Acquire) || !inner.reclaim().position_gc.is_due() {
@@ -253,13 +252,20 @@ impl Inner {
         let (frozen, keyspace) = (self.save_heads().await, self.keyspace());
         let time_rows = self.state().times.rows_up_to(frozen.meta.shard.next_position);
         let has_time_rows = !time_rows.is_empty();
-        let permit = self.node_flush_permit().await;
-        let outcome = self.blocking.run_in_background(move || write(&frozen, time_rows, &*keyspace)).await;
+        // The first flush with blocks records the positions before it.
+        let has_blocks = blocks::has_blocks(&frozen.meta.shard);
+        let unbuilt = (has_blocks && self.state().unbuilt.is_none()).then(|| Position(1)..frozen.positions().start);
+        let (to_store, permit) = (unbuilt.clone(), self.node_flush_permit().await);
+        let outcome = self.blocking.run_in_background(move || write(&frozen, time_rows, to_store, &*keyspace)).await;
         drop(permit);
         match outcome {
             Ok(written) => {
                 if has_time_rows {
                     self.state_mut().times.flushed_end = written.next_position;
+                }
+                if unbuilt.is_some() {
+                    self.state_mut().unbuilt = unbuilt;
+                    self.wake_backfill.notify_one();
                 }
                 {
                     let mut queue = self.reclaim();
@@ -270,6 +276,10 @@ impl Inner {
                 // Count after queuing the deletions and before dropping the memtable. Otherwise a mass deletion could briefly
                 // appear to be over.
                 self.mass_deletion().count(written.numbers_removed, Instant::now());
+                if has_blocks {
+                    let policy = self.block_gc_policy();
+                    self.reclaim().block_gc.add_removed(written.numbers_removed, policy);
+                }
                 self.release_flushed().await;
                 self.flushes.fetch_add(1, Ordering::Relaxed);
                 self.flush_totals.lock().expect("the lock is not poisoned").add(written.totals);
@@ -347,7 +357,8 @@ impl Inner {
         let _node_permit = self.node_flush_permit().await;
         let removals = self.reclaim().next(RECLAIM_JOURNALS_MAX);
         if removals.is_empty() {
-            return self.collapse_positions().await;
+            let are_blocks_due = self.reclaim().block_gc.is_due();
+            return if are_blocks_due { self.collect_blocks().await } else { self.collapse_positions().await };
         }
         let (keyspace, rows_max) = (self.keyspace(), self.settings.reclaim_rows_max);
         // Trimming uses space before it reclaims any, so skip it on a nearly full disk.
@@ -376,16 +387,22 @@ struct Written {
     next_position: Position,
 }
 
-fn write(frozen: &Frozen, time_rows: Vec<RunRow>, keyspace: &dyn Keyspace) -> Result<Written, StoreError> {
+fn write(
+    frozen: &Frozen,
+    time_rows: Vec<RunRow>,
+    unbuilt: Option<Range<Position>>,
+    keyspace: &dyn Keyspace,
+) -> Result<Written, StoreError> {
     let run = Run::new(frozen, keyspace)?;
     let rows_removed = run.rows_removed(keyspace);
     let (mut rows, mut bytes) = (0, 0);
-    keyspace.ingest(&mut run.rows(time_rows).inspect(|(key, value)| {
+    let block_rows = blocks::has_blocks(&frozen.meta.shard).then(|| run.block_rows(unbuilt.as_ref())).transpose()?;
+    keyspace.ingest(&mut run.rows(time_rows).chain(block_rows.into_iter().flatten()).inspect(|(key, value)| {
         rows += 1;
         bytes += (key.len() + value.as_ref().map_or(0, |value| value.len())) as u64;
     }))?;
     let (numbers_removed, next_position) = (frozen.memtable.numbers_removed, frozen.meta.shard.next_position);
-    let events = frozen.memtable.first_position().map_or(0, |first| next_position.0 - first.0);
+    let events = next_position.0 - frozen.positions().start.0;
     let totals = FlushTotals { events, memtable_bytes: frozen.memtable.bytes as u64, rows, bytes };
     Ok(Written { totals, removals: run.removals(), rows_removed, numbers_removed, next_position })
 }

@@ -7,13 +7,14 @@
 //!   dangling pointer is corruption.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairn_machine::{JournalId, SequenceNumber, ShardId};
+use cairn_machine::{JournalId, Position, SequenceNumber, ShardId};
 
 use super::error::StoreError;
-use super::{Corruption, TimeIndex};
+use super::{Corruption, TimeIndex, blocks};
 use crate::engine::{Engine, Keyspace, KeyspaceView, Scan};
 use crate::keys::meta::Meta;
 use crate::keys::{self, Family, meta, removal};
@@ -55,6 +56,7 @@ pub(crate) struct Opened {
     pub(crate) generation: u64,
     pub(crate) meta: Meta,
     pub(crate) times: TimeIndex,
+    pub(crate) unbuilt: Option<Range<Position>>,
     pub(crate) removals: BTreeMap<JournalId, SequenceNumber>,
     /// Deleted rows whose space is not reclaimed yet.
     pub(crate) rows_removed: u64,
@@ -64,9 +66,10 @@ pub(crate) struct Opened {
 }
 
 impl Opened {
-    /// A generation without work for GC.
+    /// A generation that was just installed.
     pub(crate) fn new(keyspace: Arc<dyn Keyspace>, generation: u64, meta: Meta, times: TimeIndex) -> Self {
-        Self { keyspace, generation, meta, times, removals: BTreeMap::new(), rows_removed: 0, disk_bytes: 0, corruption: None }
+        let (unbuilt, removals) = (blocks::unbuilt_after_install(&meta.shard), BTreeMap::new());
+        Self { keyspace, generation, meta, times, unbuilt, removals, rows_removed: 0, disk_bytes: 0, corruption: None }
     }
 }
 
@@ -97,6 +100,7 @@ pub(crate) fn open_current(engine: &dyn Engine, shard: ShardId) -> Result<Opened
     Ok(Opened {
         disk_bytes: keyspace.disk_bytes(),
         times: TimeIndex::read(&*keyspace, meta.shard.next_position)?,
+        unbuilt: blocks::read_unbuilt(&*keyspace)?,
         keyspace,
         generation: generation.number,
         meta,

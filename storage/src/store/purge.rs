@@ -23,6 +23,7 @@ use cairn_machine::{
 use tokio::time::{Instant, sleep};
 
 use super::flush::stall_for_compaction;
+use super::gc::blocks::{self, Policy};
 use super::gc::events::{self, Queue, Workload};
 use super::{Generation, Inner, ShardStore, StoreError, drop_other_generations};
 use crate::blocking::BlockingExt;
@@ -107,7 +108,7 @@ impl ShardStore {
 
 impl Inner {
     /// Visits every head, because GC keeps no record of the chunks that it left partly deleted.
-    async fn purge_rows(&self) -> Result<CompactionOutcome, StoreError> {
+    async fn purge_rows(self: &Arc<Self>) -> Result<CompactionOutcome, StoreError> {
         let keyspace = self.keyspace();
         let mut next = Some(Bytes::copy_from_slice(&Family::Head.start()));
         while let Some(from) = next {
@@ -121,17 +122,36 @@ impl Inner {
             while queue.journals() > 0 {
                 let (removals, rows_max) = (queue.next(STEP_JOURNALS_MAX), self.settings.reclaim_rows_max);
                 let step = move |keyspace: &dyn Keyspace| events::step(keyspace, removals, rows_max, Workload::Purge);
-                match self.purge_step(&keyspace, step).await? {
+                match self.change_rows(&keyspace, step).await? {
                     ControlFlow::Continue(step) => queue.done(&step),
                     ControlFlow::Break(ended) => return Ok(ended),
                 }
             }
         }
-        self.purge_repairs(&keyspace).await
+        match self.purge_repairs(&keyspace).await? {
+            CompactionOutcome::Done => self.purge_blocks(&keyspace).await,
+            ended => Ok(ended),
+        }
     }
 
-    /// Runs a blocking step that changes rows. Breaks with the outcome of the purge if that cannot continue.
-    async fn purge_step<T: Send + 'static>(
+    /// Comes last, so that the backfill can only copy chunks that are already clean.
+    async fn purge_blocks(self: &Arc<Self>, keyspace: &Arc<dyn Keyspace>) -> Result<CompactionOutcome, StoreError> {
+        let mut next = self.state().unbuilt.is_some().then(Bytes::new);
+        if next.is_some() && !self.readers.wait_for_earlier().await {
+            return Ok(CompactionOutcome::Busy);
+        }
+        while let Some(from) = next {
+            let inner = Arc::clone(self);
+            match self.change_rows(keyspace, move |keyspace| blocks::step(&inner, keyspace, &from, Policy::Purge)).await? {
+                ControlFlow::Continue(step) => next = step.next,
+                ControlFlow::Break(ended) => return Ok(ended),
+            }
+        }
+        Ok(CompactionOutcome::Done)
+    }
+
+    /// Runs a blocking step that changes rows, between two flushes. Breaks with the reason if it cannot run.
+    pub(super) async fn change_rows<T: Send + 'static>(
         &self,
         keyspace: &Arc<dyn Keyspace>,
         step: impl FnOnce(&dyn Keyspace) -> Result<T, StoreError> + Send + 'static,

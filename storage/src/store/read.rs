@@ -22,6 +22,7 @@ use cairn_machine::{Head, PersistenceId, Position, SequenceNumber, StoredEvent};
 pub use beginnings::BeginningsPage;
 pub use events::{Replay, ReplayPage, Watermarks};
 pub use journals::JournalsPage;
+pub(super) use positions::blocks::read_entries;
 pub use positions::{PositionedEvent, PositionedEvents, PositionsPage, PositionsRead};
 pub use revisions::RepairedWrite;
 pub use snapshots::SnapshotsPage;

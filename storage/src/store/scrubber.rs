@@ -1,8 +1,11 @@
 //! Scrubber: a rate-limited background scan for corruption in data that no read touches. It never stops the store.
 
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+use cairn_machine::Position;
 
 use super::{Corruption, Inner, ShardStore};
 use crate::blocking::BlockingExt;
@@ -10,6 +13,9 @@ use crate::engine::Scrub;
 
 /// The minimum bytes charged per step, because many small files load a disk as much as large reads do.
 const STEP_BYTES_MIN: u64 = 64 * 1024;
+/// The most places at which one scrub compares blocks with chunks, and the events for which a small store gets one.
+const BLOCK_SAMPLES: u64 = 16;
+const EVENTS_PER_SAMPLE: u64 = 4_096;
 
 impl ShardStore {
     /// Verifies every file against its checksum, starting at the file chosen by the random number `random`. Returns the bytes read.
@@ -32,8 +38,24 @@ impl ShardStore {
         }
         if inner.corruptions.load(Ordering::Relaxed) == corruptions {
             inner.mark_files_intact();
+            self.compare_blocks(random).await;
         }
         bytes_read
+    }
+
+    /// Compares samples of the blocks with the chunks. No digest covers the blocks, and a checksum does not prove them right.
+    async fn compare_blocks(&self, random: usize) {
+        let (keyspace, flushed_events) = {
+            let state = self.inner.state();
+            (Arc::clone(&state.keyspace), if state.unbuilt.is_some() { state.first_position().0 - 1 } else { 0 })
+        };
+        for sample in 0..BLOCK_SAMPLES.min(flushed_events.div_ceil(EVENTS_PER_SAMPLE)) {
+            let offset = random as u64 % flushed_events + sample * (flushed_events / BLOCK_SAMPLES);
+            let (inner, from) = (Arc::clone(&self.inner), Position(1 + offset % flushed_events));
+            if let Err(error) = self.inner.blocking.run_in_background(move || inner.compare_blocks(from)).await {
+                return self.inner.report_background_error(&keyspace, &error);
+            }
+        }
     }
 }
 

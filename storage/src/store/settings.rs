@@ -40,6 +40,8 @@ pub struct StoreSettings {
     /// Permits for reading flushed data by position, shared by all shards of a node. Without them, apply would queue behind pages
     /// from every shard, and a long replay behind every query that is catching up.
     pub position_permits: Arc<Semaphore>,
+    /// Permits for building the blocks of flushed events, shared by all shards of a node, so that flushes still get a thread.
+    pub backfill_permits: Arc<Semaphore>,
     /// The minimum disk space, in bytes, that a checkpoint install leaves free. WAL writes and flushes continue during an
     /// install, and a full disk stops the node.
     pub install_free_bytes_min: u64,
@@ -68,6 +70,7 @@ impl Default for StoreSettings {
             flush_removals_after: Duration::from_secs(2),
             flush_permits: Arc::new(Semaphore::new(1)),
             position_permits: Arc::new(Semaphore::new(JOBS_MAX)),
+            backfill_permits: Arc::new(Semaphore::new(1)),
             install_free_bytes_min: 64 * 1024 * 1024,
             is_low_on_space: false,
             hash_seed: 0,

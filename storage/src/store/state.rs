@@ -8,6 +8,7 @@
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +21,8 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::cache::Caches;
-use super::{StoreSettings, TimeIndex};
+use super::watermark_table::WatermarkTable;
+use super::{StoreSettings, TimeIndex, blocks};
 use crate::engine::Keyspace;
 use crate::entry::EntryId;
 use crate::heads::{Guess, HeadTable, PartId};
@@ -40,6 +42,14 @@ pub(crate) struct Frozen {
     pub(crate) meta: Meta,
 }
 
+impl Frozen {
+    /// The positions of its events.
+    pub(crate) fn positions(&self) -> Range<Position> {
+        let end = self.meta.shard.next_position;
+        self.memtable.first_position().unwrap_or(end)..end
+    }
+}
+
 /// The memtables, caches and keyspace of the current generation.
 pub(crate) struct State {
     pub(crate) keyspace: Arc<dyn Keyspace>,
@@ -55,7 +65,10 @@ pub(crate) struct State {
     /// A recycled memtable, and when to free it. It takes the place of a frozen one in the memory budget.
     spare: Option<(Memtable, Instant)>,
     pub(crate) heads: HeadTable,
+    pub(crate) watermarks: WatermarkTable,
     pub(crate) times: TimeIndex,
+    /// The flushed positions whose blocks are still to be built. `None` while the keyspace may have no blocks.
+    pub(crate) unbuilt: Option<Range<Position>>,
     pub(crate) meta: Meta,
     pub(crate) flushed: Option<EntryId>,
     /// The times of the active memtable's first deletion and of the last entry applied since.
@@ -80,7 +93,9 @@ impl State {
             frozen,
             spare: None,
             heads,
+            watermarks: WatermarkTable::new(meta.shard.next_journal),
             times: TimeIndex::default(),
+            unbuilt: None,
             meta,
             flushed,
             removals: None,
@@ -96,6 +111,18 @@ impl State {
     /// The count of sequence numbers covered by unflushed permanent deletions.
     pub(crate) fn numbers_removed(&self) -> u64 {
         self.frozen.iter().map(|frozen| frozen.memtable.numbers_removed).fold(self.active.numbers_removed, u64::saturating_add)
+    }
+
+    /// How much of a journal's permanent deletion up to `removed_to` is flushed.
+    pub(crate) fn flushed_part_of(&self, journal: JournalId, removed_to: SequenceNumber) -> SequenceNumber {
+        let unflushed = self.memtables().filter_map(|memtable| memtable.removals.get(&journal));
+        unflushed.map(|removal| removal.after).fold(removed_to, Ord::min)
+    }
+
+    /// Whether the upgrade has just been finished, and blocks can be built for the flushed events once that is flushed too.
+    pub(crate) fn backfill_awaits_flush(&self) -> bool {
+        let is_pending = self.unbuilt.is_none() && blocks::has_blocks(self.shard()) && self.first_position().0 > 1;
+        is_pending && self.frozen.is_empty() && self.meta.applied != self.flushed
     }
 
     pub(crate) fn shard(&self) -> &ShardState {
@@ -150,6 +177,7 @@ impl State {
             }
             part = self.active.add_part(id, slot, &head, is_new);
         }
+        self.watermarks.update(&head);
         self.heads.update(id, head, part);
         part.index
     }

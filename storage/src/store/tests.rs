@@ -1,5 +1,6 @@
 //! Tests that compare the state store with an in-memory model across flushes, crashes and restarts.
 
+mod blocks;
 mod components;
 mod concurrent;
 mod corruption;

@@ -22,14 +22,24 @@ fn started(root: &ClusterDir) -> Cluster {
     cluster
 }
 
-/// The files below `path` that contain `text`.
+/// The files below `path` that contain `text`, as it is or in a compressed block.
 fn files_with(path: &Path, text: &str) -> BTreeSet<PathBuf> {
     if let Ok(entries) = std::fs::read_dir(path) {
         return entries.flat_map(|entry| files_with(&entry.expect("lists").path(), text)).collect();
     }
     // A running node may have deleted the file.
     let bytes = std::fs::read(path).unwrap_or_default();
-    memchr::memmem::find(&bytes, text.as_bytes()).map(|_| path.to_owned()).into_iter().collect()
+    let has_text = |bytes: &[u8]| memchr::memmem::find(bytes, text.as_bytes()).is_some();
+    let is_found = has_text(&bytes) || decompressed(&bytes).any(|block| has_text(&block));
+    is_found.then(|| path.to_owned()).into_iter().collect()
+}
+
+/// The contents of every Zstandard frame in a file.
+fn decompressed(file: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+    memchr::memmem::find_iter(file, &[0x28, 0xb5, 0x2f, 0xfd]).filter_map(|at| {
+        let length = zstd::zstd_safe::find_frame_compressed_size(&file[at..]).ok()?;
+        zstd::decode_all(&file[at..at + length]).ok()
+    })
 }
 
 fn marker(kind: &str, size: usize) -> String {
@@ -61,6 +71,9 @@ fn store(cluster: &Cluster) {
         let is_blob = |file: &PathBuf| file.parent().is_some_and(|dir| dir.ends_with("blobs"));
         assert!(files.iter().any(|file| is_blob(file) == (size > 512)), "node {node} has {kind} {size} in {files:?}");
     }
+    let files = files_with(&cluster.data_dir(1).join("tables"), MARKER).into_iter().filter_map(|file| std::fs::read(file).ok());
+    let blocks = Vec::from_iter(files.flat_map(|file| Vec::from_iter(decompressed(&file))));
+    assert!(blocks.iter().any(|block| memchr::memmem::find(block, MARKER.as_bytes()).is_some()), "no block has a marker");
     cluster.run_with_input(&["journal", "append", "recent", "--atomic"], format!("{MARKER}\nkept 2\n").as_bytes()).ok();
     for node in 1..=3 {
         wait_for("the WAL has a marker", || files_with(&cluster.data_dir(node).join("log"), MARKER).pop_first());

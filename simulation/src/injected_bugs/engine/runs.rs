@@ -6,7 +6,7 @@ use bytes::Bytes;
 use cairn_machine::SequenceNumber;
 use cairn_storage::EngineError;
 use cairn_storage::engine::{Keyspace, RunRow, Scan};
-use cairn_storage::keys::{Family, chunk, head, position, snapshot};
+use cairn_storage::keys::{Family, block, chunk, head, position, snapshot};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::injected_bugs::Bug;
@@ -28,6 +28,7 @@ pub(super) fn handles(bug: Bug) -> bool {
             | Bug::RowDamaged
             | Bug::FlushesLost
             | Bug::FollowerSkips
+            | Bug::StaleBlock
     )
 }
 
@@ -50,7 +51,10 @@ pub(super) fn wrong(bug: Bug, real: &dyn Keyspace, mut run: Vec<RunRow>) -> Resu
                 }
             }
         }
+        Bug::StaleBlock => run.iter_mut().for_each(drop_newest_writes),
         Bug::FollowerSkips => {
+            // Readers use the position records only where there are no blocks.
+            run.retain(|(key, _)| block::decode_key(key).is_err());
             for (key, value) in &mut run {
                 if let (Some(Family::Position), Some(value)) = (Family::of(key), value) {
                     skip_positions(key, value);
@@ -82,6 +86,13 @@ fn skip_positions(key: &Bytes, value: &mut Bytes) {
         write.first = SequenceNumber(0);
     }
     *value = position::encode(&writes).1;
+}
+
+/// Makes a block look as if it had been built before the last quarter of its writes.
+fn drop_newest_writes((key, value): &mut RunRow) {
+    let (Ok(key), Some(value)) = (block::decode_key(key), value) else { return };
+    let Ok(entries) = block::decode(&key, value) else { return };
+    *value = block::encode(&key, &entries[..entries.len() - entries.len() / 4]).1;
 }
 
 /// Whether all of a journal's events are permanently deleted.

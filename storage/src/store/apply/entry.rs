@@ -128,7 +128,7 @@ impl Inner {
             state.meta.seen_nodes = change.seen_nodes;
         }
         state.meta.applied = Some(entry);
-        if state.track_removals() {
+        if state.track_removals() || state.backfill_awaits_flush() {
             self.wake_flusher.notify_one();
         }
         self.progress.send_modify(|progress| progress.applied = Some(entry));

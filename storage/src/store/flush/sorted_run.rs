@@ -2,6 +2,7 @@
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use cairn_machine::{JournalId, PersistenceId, Position, StoredWrite};
@@ -14,6 +15,7 @@ use crate::keys::{
     source_offset, tag,
 };
 use crate::memtable::{JournalPart, Memtable, Removal};
+use crate::store::blocks;
 use crate::store::error::StoreError;
 use crate::store::gc::scheduler::rows_for_large_values;
 use crate::store::state::Frozen;
@@ -116,6 +118,24 @@ impl<'a> Run<'a> {
             .chain(time_rows)
             .chain(repairs_and_audit)
             .chain(source_offsets)
+    }
+
+    /// The rows of the blocks, which follow all others.
+    pub(crate) fn block_rows(
+        &self,
+        unbuilt: Option<&Range<Position>>,
+    ) -> Result<impl Iterator<Item = RunRow> + use<'a>, StoreError> {
+        let memtable = &self.frozen.memtable;
+        let writes = memtable.arena.at_positions_from(Position(0));
+        // The saved head of each write that is not deleted.
+        let mut heads = vec![None; writes.len()];
+        for part in &memtable.parts {
+            let removal = memtable.removals.get(&part.writes.journal);
+            let is_live = |index: &usize| removal.is_none_or(|removal| writes[*index].last > removal.to);
+            memtable.arena.indexes_backward(part.writes).take_while(is_live).for_each(|index| heads[index] = Some(part.saved_at));
+        }
+        let named = heads.into_iter().zip(writes).filter_map(|(head, write)| Some((memtable.saved_heads.get(head?).0, write)));
+        blocks::rows(self.frozen.positions(), named, unbuilt, *memtable.tags.hasher())
     }
 }
 

@@ -11,8 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use cairn_machine::{JournalId, SequenceNumber, StoredWrite};
+use cairn_machine::{JournalId, Position, SequenceNumber, StoredWrite};
 
+use super::blocks::BlockGc;
 use super::positions::PositionGc;
 use super::scheduler::rows_for_large_values;
 use crate::engine::{Keyspace, Scan};
@@ -53,15 +54,17 @@ pub(crate) struct Queue {
     cursor: JournalId,
     /// Rows deleted since the engine last reclaimed space.
     pub(crate) rows_removed: u64,
-    /// Position record GC, which runs when no journal is waiting.
+    /// The GC of blocks and of position records, which run when no journal is waiting.
+    pub(crate) block_gc: BlockGc,
     pub(crate) position_gc: PositionGc,
 }
 
 impl Queue {
-    pub(crate) fn new(waiting: BTreeMap<JournalId, SequenceNumber>, rows_removed: u64, position_gc: PositionGc) -> Self {
+    pub(crate) fn new(waiting: BTreeMap<JournalId, SequenceNumber>, rows_removed: u64, seed: u64, newest: Position) -> Self {
+        let (block_gc, position_gc) = (BlockGc::new(seed, newest), PositionGc::new(seed, newest));
         let inherited = waiting.keys().copied().collect();
         let waiting = waiting.into_iter().map(|(journal, to)| (journal, Removal { after: SequenceNumber(0), to })).collect();
-        Self { waiting, inherited, cursor: JournalId(0), rows_removed, position_gc }
+        Self { waiting, inherited, cursor: JournalId(0), rows_removed, block_gc, position_gc }
     }
 
     /// Records that there is space to reclaim, even if no row was deleted.
@@ -77,6 +80,11 @@ impl Queue {
 
     pub(crate) fn journals(&self) -> usize {
         self.waiting.len()
+    }
+
+    /// Whether rows of deleted events are about to be deleted, so that a compaction should wait.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.waiting.is_empty() || self.block_gc.is_due()
     }
 
     pub(crate) fn has_inherited(&self) -> bool {

@@ -51,7 +51,7 @@ impl Inner {
     fn finished_mass_deletion(&self) -> Option<Span> {
         let uncounted = self.state().numbers_removed();
         let over = self.mass_deletion().over(uncounted, Instant::now());
-        over.filter(|_| self.reclaim().journals() == 0)
+        over.filter(|_| !self.reclaim().has_work())
     }
 
     /// Whether to cut the cooldown short. On a nearly full disk, writes may be rejected until the next compaction, so retry

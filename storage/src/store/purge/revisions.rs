@@ -37,7 +37,7 @@ impl Inner {
             if !self.readers.wait_for_earlier().await {
                 return Ok(CompactionOutcome::Busy);
             }
-            if let ControlFlow::Break(ended) = self.purge_step(keyspace, move |keyspace| erase(keyspace, &flushed)).await? {
+            if let ControlFlow::Break(ended) = self.change_rows(keyspace, move |keyspace| erase(keyspace, &flushed)).await? {
                 return Ok(ended);
             }
         }

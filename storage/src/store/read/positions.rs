@@ -1,7 +1,8 @@
 //! Reads of a shard by position and by tag.
 //!
-//! Position records or the tag index select the events (`index`). Their writes are resolved in their journals (`lookup`) and
-//! emitted in order (`page`). Permanently deleted events are skipped. Anything else that is missing is corruption.
+//! Flushed events come from `blocks` where those exist. Elsewhere, position records or the tag index select the events (`index`),
+//! and their writes are resolved in their journals (`lookup`). They are emitted in order (`page`). Permanently deleted events are
+//! skipped. Anything else that is missing is corruption.
 //!
 //! Invariants
 //! - A page ends no later than the shard did when the page was started, so every head that it reads is at least as new as its
@@ -9,16 +10,19 @@
 //! - A page comes from a single generation.
 //! - No lock is held during an engine read.
 
+pub(super) mod blocks;
 mod index;
 mod lookup;
 mod page;
 
 use std::sync::Arc;
 
-use cairn_machine::{PersistenceId, Position, Skipped, StoredEvent, TimeRange};
+use cairn_machine::{PersistenceId, Position, SLICES, Skipped, StoredEvent, TimeRange};
 
 use super::queue::Size;
+use crate::store::cache::SLICES_CACHED_MAX;
 use crate::store::{Inner, ShardStore, StoreError};
+use blocks::Block;
 use index::{Index, STEP_POSITIONS, STEP_ROWS};
 use lookup::{Finder, bytes_in_memory, find_in_memory, keep_prefix, keep_slices, name_in_memory};
 use page::Page;
@@ -26,6 +30,8 @@ use page::Page;
 /// A page ends after examining this many index entries, or [`STEP_POSITIONS`] positions. In a fully deleted range it is empty but
 /// still advances.
 const EXAMINED_MAX: usize = 4096;
+/// Reading a write from its chunk costs about as much as passing over this many in a block.
+const BLOCK_ENTRIES_PER_LOOKUP: u64 = 64;
 /// The maximum bytes of writes processed inline on the caller's runtime, which also runs Raft.
 const INLINE_BYTES_MAX: usize = 128 * 1024;
 
@@ -155,7 +161,7 @@ impl ShardStore {
         }
         let older = self.inner.within_one_generation(|| {
             let (inner, tag, prefix) = (Arc::clone(&self.inner), tag.map(str::to_owned), prefix.to_owned());
-            self.inner.reads.run(Size::ByPosition, move || inner.read_older(Index::of(tag.as_deref()), &prefix, read))
+            self.inner.reads.run(Size::ByPosition, move || inner.read_older(Index::of(tag.as_deref()), &prefix, read, true))
         });
         older.await.map_err(|error| self.inner.record_error(error))
     }
@@ -193,32 +199,52 @@ impl Inner {
         index: Index<'_>,
         prefix: &str,
         read: PositionsRead,
+        mut uses_blocks: bool,
     ) -> Result<PositionsPage<Events>, StoreError> {
         let _reader = self.readers.enter();
-        let (keyspace, caches, memory_from, end, generation) = {
+        let (keyspace, caches, memory_from, end, journals, generation) = {
             let state = self.state();
-            let (keyspace, caches) = (Arc::clone(&state.keyspace), Arc::clone(&state.caches));
-            (keyspace, caches, state.first_position(), state.shard().next_position, state.generation)
+            uses_blocks &= state.unbuilt.is_some();
+            let (keyspace, caches, shard) = (Arc::clone(&state.keyspace), Arc::clone(&state.caches), state.shard());
+            (keyspace, caches, state.first_position(), shard.next_position, shard.next_journal.0, state.generation)
         };
         let mut page = Page::new(index, read, end);
         let rare = caches.prefixes.get(&*keyspace, prefix, page.next(), memory_from)?;
         if let Some(rare) = rare.as_ref().filter(|rare| rare.journals.is_empty()) {
             page.move_to(rare.before);
         }
+        // The index is faster for a filter that matches few journals, if it can tell them apart without their names.
+        let is_narrow = |matching: u64, all: u64| matching * BLOCK_ENTRIES_PER_LOOKUP < all;
+        let has_few_slices = |(first, last): (u16, u16)| is_narrow(u64::from(last.saturating_sub(first)) + 1, SLICES.into());
+        uses_blocks &= !rare.as_ref().is_some_and(|rare| is_narrow(rare.journals.len() as u64, journals))
+            && !(journals <= SLICES_CACHED_MAX && read.slices.is_some_and(has_few_slices));
         let mut finder = Finder::new(self, &*keyspace, &caches, index, read.include_deleted);
         let (from, mut examined) = (page.next(), 0);
         while !page.is_done() && examined < EXAMINED_MAX && page.next().0 - from.0 < STEP_POSITIONS {
-            let mut step = index.step(self, &*keyspace, page.next())?;
-            examined += step.wanted.len();
-            step.wanted.retain(|wanted| !wanted.is_removed());
-            if let Some(rare) = &rare {
-                step.wanted
-                    .retain(|wanted| wanted.position >= rare.before || rare.journals.binary_search(&wanted.journal).is_ok());
+            if uses_blocks
+                && page.next() < memory_from
+                && let Some(block) = Block::read(&*keyspace, index, page.next())?
+            {
+                examined += block.cost();
+                let size_before = page.size();
+                block.add_to(&mut page, self, &mut finder, prefix, read.slices)?;
+                // A block that is split between two pages is decompressed twice.
+                if !page.has_room_to_repeat_since(size_before) {
+                    break;
+                }
+            } else {
+                let mut step = index.step(self, &*keyspace, page.next())?;
+                examined += step.wanted.len();
+                step.wanted.retain(|wanted| !wanted.is_removed());
+                if let Some(rare) = &rare {
+                    step.wanted
+                        .retain(|wanted| wanted.position >= rare.before || rare.journals.binary_search(&wanted.journal).is_ok());
+                }
+                let name_of = |journal| finder.name(journal).inspect(|_| self.reads.record_lookup());
+                keep_slices(&caches, &mut step.wanted, read.slices, name_of)?;
+                keep_prefix(&mut step.wanted, prefix, name_of)?;
+                page.fill(&step, |wanted| finder.find(wanted).inspect(|_| self.reads.record_lookup()))?;
             }
-            let name_of = |journal| finder.name(journal).inspect(|_| self.reads.record_lookup());
-            keep_slices(&caches, &mut step.wanted, read.slices, name_of)?;
-            keep_prefix(&mut step.wanted, prefix, name_of)?;
-            page.fill(&step, |wanted| finder.find(wanted).inspect(|_| self.reads.record_lookup()))?;
             // The caller retries after an install, and in a different history this loop might never reach the page's end.
             if self.state().generation != generation {
                 break;

@@ -26,8 +26,14 @@ pub(crate) fn compare(path: &str, made: &[Vec<Bytes>]) -> Vec<Vec<Bytes>> {
     if std::env::var_os("CAIRN_REWRITE_FIXTURES").is_some() {
         std::fs::write(path, &text).expect("writes the fixture");
     }
+    let kept = read(path);
+    assert!(kept == made, "{path} differs from the current encoding");
+    kept
+}
+
+/// A fixture's lines as fields.
+pub(super) fn read(path: &str) -> Vec<Vec<Bytes>> {
     let kept = std::fs::read_to_string(path).expect("the fixture is checked in");
-    assert!(kept == text, "{path} differs from the current encoding");
     kept.lines().map(|line| line.split(' ').map(bytes).collect()).collect()
 }
 
@@ -55,7 +61,7 @@ async fn version_1_rows_are_readable_and_match_current_encoding() {
     let mut rows = keyspace.scan(all).expect("scans");
     for family in Family::ALL
         .into_iter()
-        .filter(|family| ![Family::Removal, Family::Repair, Family::Audit, Family::SourceOffset].contains(family))
+        .filter(|family| ![Family::Removal, Family::Repair, Family::Audit, Family::SourceOffset, Family::Block].contains(family))
     {
         assert!(rows.iter().any(|(key, _)| Family::of(key) == Some(family)), "the fixture has rows of {family:?}");
     }

@@ -1,5 +1,6 @@
 //! Test harness: applies the same entries to a state store and an in-memory model, and checks that all reads agree.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -7,9 +8,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_machine::{
-    AtomicWrite, AuditEntry, AuditKey, Batch, Beginning, Command, Criteria, DeleteTo, Event, EventContent, Head, MemoryStore,
-    Payload, PersistenceId, Position, Repair, ReplaySink, Reply, Revise, Revision, SaveId, SaveNumber, SaveSnapshot,
-    SequenceNumber, ShardId, Slice, SnapshotChunk, SnapshotData, StoredEvent, StoredWrite, Timestamp, View, Write, WriterId,
+    AtomicWrite, AuditEntry, AuditKey, Batch, Beginning, Command, Criteria, DeleteTo, Event, EventContent, FinishUpgrade, Head,
+    MemoryStore, Payload, PersistenceId, Position, Repair, ReplaySink, Reply, Revise, Revision, STATE_MACHINE_VERSION, SaveId,
+    SaveNumber, SaveSnapshot, SequenceNumber, ShardId, Slice, SnapshotChunk, SnapshotData, StoredEvent, StoredWrite, Timestamp,
+    View, Write, WriterId,
 };
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -22,6 +24,7 @@ use crate::entry::EntryId;
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 use crate::keys::{Family, chunk};
 use crate::memory_engine::{MemoryDisk, MemoryEngine};
+use crate::store::gc::blocks::{self, Policy};
 use crate::store::gc::positions::PositionGc;
 use crate::store::{PositionsRead, Replay, ShardStore, StoreError, StoreSettings};
 
@@ -214,6 +217,35 @@ impl Harness {
             }
         };
         tokio::time::timeout(Duration::from_secs(20), done).await.expect("GC finishes in time");
+    }
+
+    /// Lets the store have blocks.
+    pub(crate) async fn finish_upgrade(&mut self) {
+        self.apply(vec![Command::FinishUpgrade(FinishUpgrade { key: id("a"), version: STATE_MACHINE_VERSION })]).await;
+    }
+
+    /// Waits until the watermark table is complete, and the blocks too if the store may have any.
+    pub(crate) async fn backfilled(&self) {
+        let is_done = || {
+            let state = self.store().inner.state();
+            let awaits_flush = state.shard().version >= STATE_MACHINE_VERSION && state.first_position().0 > 1;
+            state.watermarks.is_complete() && state.unbuilt.as_ref().map_or(!awaits_flush, Range::is_empty)
+        };
+        let done = async {
+            while !is_done() {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), done).await.expect("the backfill finishes in time");
+    }
+
+    /// Runs block GC over all blocks.
+    pub(in crate::store) async fn collect_blocks(&self, policy: Policy) {
+        let (inner, mut next) = (&self.store().inner, Some(Bytes::new()));
+        let _flush_lock = inner.flush_lock().await;
+        while let Some(from) = next {
+            next = blocks::step(inner, &*inner.keyspace(), &from, policy).expect("collects").next;
+        }
     }
 
     /// The first sequence number of each chunk.
@@ -457,8 +489,9 @@ async fn check_positions(store: &ShardStore, model: &MemoryStore) {
     for include_deleted in [false, true] {
         let shown: Vec<_> = all.iter().filter(|(_, event)| include_deleted || !event.deleted).cloned().collect();
         for from in [Position(0), Position(newest.0 / 2), newest, Position(newest.0 + 1)] {
-            for (events_max, slices, to) in [(1, None, end), (7, None, early), (1000, None, end), (7, Some((slice, slice)), end)]
-            {
+            // A wide range of slices is read from blocks, and a narrow one is not.
+            let (narrow, wide) = ((7, Some((slice, slice)), end), (5, Some((0, slice)), end));
+            for (events_max, slices, to) in [(1, None, end), (7, None, early), (1000, None, end), narrow, wide] {
                 let read = PositionsRead { from, to, events_max, include_deleted, slices, ..PositionsRead::ALL };
                 let is_requested = |(persistence_id, event): &&(PersistenceId, StoredEvent)| {
                     let slice = Slice::of(persistence_id).number();

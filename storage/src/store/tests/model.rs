@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use super::harness::{Backend, Harness, event, id, open, save, small, writer};
 use crate::store::StoreSettings;
+use crate::store::gc::blocks::Policy;
 
 /// One step of a history. It is resolved against the model's state when it runs.
 #[derive(Clone, Debug)]
@@ -17,6 +18,9 @@ enum Step {
     Entry(Vec<Proposal>),
     Flush,
     CollapsePositions,
+    FinishUpgrade,
+    AwaitBackfill,
+    CollectBlocks(Policy),
     Purge,
     Restart,
     /// Continues on a replica that has applied some of the entries and then installs a checkpoint.
@@ -116,6 +120,9 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         16 => proptest::collection::vec(proposals(), 1..6).prop_map(Step::Entry),
         2 => Just(Step::Flush),
         2 => Just(Step::CollapsePositions),
+        2 => Just(Step::FinishUpgrade),
+        1 => Just(Step::AwaitBackfill),
+        1 => proptest::sample::select(&[Policy::Steady, Policy::MassDeletion, Policy::LowOnSpace]).prop_map(Step::CollectBlocks),
         2 => Just(Step::Purge),
         2 => Just(Step::Restart),
         1 => any::<usize>().prop_map(Step::Install),
@@ -241,6 +248,9 @@ async fn run(backend: Backend, memtable_bytes_max: usize, steps: Vec<Step>) {
             }
             Step::Flush => harness.flush().await,
             Step::CollapsePositions => harness.collapse_positions(),
+            Step::FinishUpgrade => harness.finish_upgrade().await,
+            Step::AwaitBackfill => harness.backfilled().await,
+            Step::CollectBlocks(policy) => harness.collect_blocks(policy).await,
             Step::Purge => harness.purge_rows().await,
             Step::Restart => harness.restart().await,
             Step::Install(applied) => harness.move_by_checkpoint(applied % (harness.log.len() + 1)).await,
@@ -251,6 +261,7 @@ async fn run(backend: Backend, memtable_bytes_max: usize, steps: Vec<Step>) {
     harness.restart().await;
     harness.check().await;
     harness.flush().await;
+    harness.backfilled().await;
     harness.check().await;
     let digest = harness.store().digest().await.expect("is made");
     let replica = open(&Backend::memory().engine(), &small(usize::MAX), None).await.expect("opens");

@@ -18,7 +18,7 @@ pub(super) const SECRET: &str = "a-secret";
 /// Sizes of values that are stored in an SST and in a blob file, in repetitions of the secret.
 const SIZES: [usize; 2] = [1, 200];
 
-fn has_secret(bytes: &[u8]) -> bool {
+pub(super) fn has_secret(bytes: &[u8]) -> bool {
     bytes.windows(SECRET.len()).any(|bytes| bytes == SECRET.as_bytes())
 }
 
@@ -41,7 +41,7 @@ pub(super) fn secret(number: u64, size: usize) -> Event {
 }
 
 /// Stores the secret next to live data, and deletes it in every way.
-async fn store_and_delete(harness: &mut Harness) {
+pub(super) async fn store_and_delete(harness: &mut Harness) {
     let mut deletions = Vec::new();
     for (size, saves) in SIZES.into_iter().zip([10, 20]) {
         let [whole, chunk, split, untagged] = ["whole", "chunk", "split", "untagged"].map(|name| format!("{name}-{size}"));

@@ -89,7 +89,7 @@ fn event(tagged: &Tagged) -> WriteRef {
     WriteRef { position: tagged.position, journal: tagged.journal, first: tagged.sequence_number, count: 1 }
 }
 
-fn read_records(keyspace: &dyn Keyspace, from: Position) -> Result<Step, StoreError> {
+pub(super) fn read_records(keyspace: &dyn Keyspace, from: Position) -> Result<Step, StoreError> {
     let (start, end) = (position::key(from), Family::Position.end());
     let rows = keyspace.scan(Scan::ascending(&start, &end, STEP_ROWS / position::WRITES_MAX, usize::MAX))?;
     let mut wanted = position::decode_all(&rows)?;

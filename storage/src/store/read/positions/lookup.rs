@@ -7,6 +7,7 @@ use cairn_machine::{Head, JournalId, PersistenceId, Repair, SequenceNumber, Slic
 
 use super::index::Index;
 use crate::engine::Keyspace;
+use crate::keys::block;
 use crate::keys::chunk::ChunkKey;
 use crate::keys::position::WriteRef;
 use crate::keys::{chunk, name};
@@ -109,6 +110,7 @@ pub(super) struct Finder<'a> {
 /// A journal's state, cached for one page.
 struct Journal {
     persistence_id: PersistenceId,
+    /// The highest number is 0 unless the head was read.
     watermarks: Watermarks,
     repairs: Option<Box<Repairs>>,
     /// Writes that start below this number are known to be fully deleted.
@@ -123,8 +125,15 @@ impl<'a> Finder<'a> {
         index: Index<'_>,
         include_deleted: bool,
     ) -> Self {
-        let sources = Sources { inner, keyspace, caches, is_tagged: matches!(index, Index::Tag(_)) };
+        let sources = Sources { inner, keyspace, caches, is_tagged: matches!(index, Index::Tag(_)), is_durable: false };
         Self { sources, include_deleted, journals: HashMap::with_hasher(Seeded(inner.settings.hash_seed)) }
+    }
+
+    /// One that finds every write, unless its permanent deletion is flushed.
+    pub(super) fn of_durable(inner: &'a Inner, keyspace: &'a dyn Keyspace, caches: &'a Caches) -> Self {
+        let mut finder = Self::new(inner, keyspace, caches, Index::Positions, true);
+        finder.sources.is_durable = true;
+        finder
     }
 
     pub(super) fn name(&self, journal: JournalId) -> Result<PersistenceId, StoreError> {
@@ -139,15 +148,50 @@ impl<'a> Finder<'a> {
                 return find_in_memory(&state, wanted).map(Some);
             }
         }
+        self.find_flushed(wanted, None, None)
+    }
+
+    /// Like [`Self::find`], for a block's entry. `watermarks` is what the watermark table has for it.
+    #[inline]
+    pub(super) fn complete(&mut self, entry: block::Entry, watermarks: Option<Watermarks>) -> Result<Option<Found>, StoreError> {
+        let block::Entry { persistence_id, write } = entry;
+        match watermarks {
+            Some(watermarks) if write.last <= watermarks.hidden_to(self.include_deleted) => Ok(None),
+            Some(watermarks) if !write.body.is_empty() => {
+                Ok(Some(Found { persistence_id, watermarks, write, repairs: Vec::new() }))
+            }
+            _ => {
+                self.sources.inner.reads.record_lookup();
+                self.find_flushed(
+                    &WriteRef::from(&write),
+                    Some(persistence_id),
+                    Some(write).filter(|write| !write.body.is_empty()),
+                )
+            }
+        }
+    }
+
+    /// Looks up the persistence id and the write, unless they are given.
+    fn find_flushed(
+        &mut self,
+        wanted: &WriteRef,
+        persistence_id: Option<PersistenceId>,
+        write: Option<StoredWrite>,
+    ) -> Result<Option<Found>, StoreError> {
+        let sources = &self.sources;
         let journal = match self.journals.entry(wanted.journal) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(vacant) => vacant.insert(self.sources.journal(wanted.journal)?),
+            Entry::Vacant(vacant) => {
+                let persistence_id = persistence_id.map_or_else(|| sources.name(wanted.journal), Ok)?;
+                let resident = sources.inner.state().watermarks.get(wanted.journal);
+                vacant.insert(sources.journal(wanted.journal, persistence_id, resident)?)
+            }
         };
         let is_hidden = wanted.count == 1 && wanted.first <= journal.watermarks.hidden_to(self.include_deleted);
         if is_hidden || wanted.first < journal.deleted_below {
             return Ok(None);
         }
-        let Some(write) = self.sources.write(journal, wanted)? else { return Ok(None) };
+        let Some(write) = write.map_or_else(|| sources.write(journal, wanted), |write| Ok(Some(write)))? else { return Ok(None) };
         let repairs = Repairs::of(&mut journal.repairs, &write)?;
         Ok(Some(Found { persistence_id: journal.persistence_id.clone(), watermarks: journal.watermarks, write, repairs }))
     }
@@ -160,14 +204,32 @@ struct Sources<'a> {
     caches: &'a Caches,
     /// Whether every write to be looked up has tags.
     is_tagged: bool,
+    /// Whether to ignore permanent deletions that are not flushed.
+    is_durable: bool,
 }
 
 impl Sources<'_> {
-    fn journal(&self, journal: JournalId) -> Result<Journal, StoreError> {
-        let persistence_id = self.name(journal)?;
-        let (watermarks, repaired_to) = self.watermarks(journal, &persistence_id)?;
+    /// Reads the journal's head, unless the watermark table has what is needed.
+    fn journal(
+        &self,
+        journal: JournalId,
+        persistence_id: PersistenceId,
+        resident: Option<Watermarks>,
+    ) -> Result<Journal, StoreError> {
+        let (watermarks, repaired_to) = match resident {
+            Some(watermarks) => (watermarks, SequenceNumber(0)),
+            None => self.watermarks(journal, &persistence_id)?,
+        };
+        let watermarks = self.as_wanted(journal, watermarks);
         let repairs = if repaired_to.0 > 0 { Repairs::new(&self.inner.state(), journal, repaired_to) } else { None };
         Ok(Journal { persistence_id, watermarks, repairs, deleted_below: SequenceNumber(0) })
+    }
+
+    fn as_wanted(&self, journal: JournalId, mut watermarks: Watermarks) -> Watermarks {
+        if self.is_durable {
+            watermarks.removed_to = self.inner.state().flushed_part_of(journal, watermarks.removed_to);
+        }
+        watermarks
     }
 
     fn name(&self, journal: JournalId) -> Result<PersistenceId, StoreError> {
@@ -215,6 +277,11 @@ impl Sources<'_> {
         let deleted_to = match self.write_from(wanted, sought)? {
             Some(write) if write.first <= wanted.first => return Ok(Some(write)),
             Some(next) => next.previous,
+            None if journal.watermarks.highest.0 == 0 => {
+                *journal = self.journal(wanted.journal, journal.persistence_id.clone(), None)?;
+                let has_writes = journal.watermarks.highest.0 > 0;
+                return if has_writes { self.write(journal, wanted) } else { Err(missing(wanted.journal, wanted.first)) };
+            }
             None => engine_end,
         };
         // Only a deletion explains a gap up to the next write. The cached head may predate that deletion.
@@ -225,6 +292,7 @@ impl Sources<'_> {
         if deleted_to > journal.watermarks.removed_to {
             return Err(missing(wanted.journal, deleted_to));
         }
+        journal.watermarks = self.as_wanted(wanted.journal, journal.watermarks);
         journal.deleted_below = after(deleted_to);
         Ok(None)
     }

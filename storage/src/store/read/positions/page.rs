@@ -54,6 +54,16 @@ impl<'a, Events: PositionedEvents> Page<'a, Events> {
             || self.found_bytes >= FOUND_BYTES_MAX
     }
 
+    /// The events and bytes so far.
+    pub(super) fn size(&self) -> (usize, usize) {
+        (self.count, self.bytes)
+    }
+
+    /// Whether what was added since it had this size would fit once more.
+    pub(super) fn has_room_to_repeat_since(&self, (count, bytes): (usize, usize)) -> bool {
+        2 * self.count - count <= self.read.events_max && 2 * self.bytes - bytes <= self.read.bytes_max
+    }
+
     pub(super) fn finish(self) -> PositionsPage<Events> {
         PositionsPage { events: self.events, next: self.next, is_at_end: self.next == self.end, is_cut: self.is_cut }
     }
@@ -106,8 +116,10 @@ impl<'a, Events: PositionedEvents> Page<'a, Events> {
                 continue;
             }
             let event = &self.current.event;
+            // The block of a tag lists whole writes, whose first event may lack the tag.
             if let Some(row) = rows.next_if(|row| row.position == self.next)
-                && ((write.journal, event.sequence_number) != (row.journal, row.first) || !self.index.has(event))
+                && ((write.journal, event.sequence_number) != (row.journal, row.first)
+                    || row.count == 1 && !self.index.has(event))
             {
                 return Err(missing(row.journal, row.first));
             }
