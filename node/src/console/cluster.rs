@@ -242,7 +242,7 @@ pub(super) fn page(visit: &Visit, TimedSurvey { own, survey, timings, seconds, .
         level,
         health,
         summary: format!(
-            "{ready} of {members} nodes ready · {led} of {shards_total} shards available · {written} events written"
+            "{ready} of {members} nodes ready · {led} of {shards_total} shards have a leader · {written} events written"
         ),
         alarms: problems.into_iter().map(Alarm::from).collect(),
         nodes: survey.members.iter().map(|member| NodeDescriptor::of(member, own, &shards)).collect(),

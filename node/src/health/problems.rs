@@ -139,7 +139,8 @@ fn of_member(member: &Member, shards: &[ShardState<'_>], is_explained: impl Fn(N
             return vec![ProblemKind::NoResponse.warning(summary, "If this lasts, check its load and its log.")];
         }
         Contact::Unreachable(_) => {
-            let remedy = "Start it again, or check the network to it. If its disk is lost, replace the node.";
+            let remedy = "Start it again, or check the network to it. If its disk is lost, replace the node, or remove it if its \
+                          replacement has already joined.";
             return vec![ProblemKind::NoResponse.critical(format!("node {id} is unreachable"), remedy)];
         }
     };
@@ -199,7 +200,7 @@ fn of_host(survey: &Survey, status: &StatusResponse) -> Vec<Problem> {
             "tls" => "its TLS files are unusable, or its certificate has expired",
             _ => "a reloaded file is invalid",
         };
-        let remedy = "See its log, or run `cairn config check` there.";
+        let remedy = "See its log, or run `cairn config check` with the node's flags.";
         problems.push(ProblemKind::InvalidFile.warning(format!("node {id}: {what}"), remedy));
     }
     for peer in status.peers.iter().filter(|peer| !peer.reachable && survey.status_of(peer.node_id).is_some()) {

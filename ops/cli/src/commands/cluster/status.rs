@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use bytesize::ByteSize;
-use cairn_api::v1::{Node, PeerStatus, Shard, StatusResponse};
+use cairn_api::v1::{Node, PeerStatus, StatusResponse};
 use cairn_client::Error;
 use cairn_machine::{FIRST_FINISHED_VERSION, NodeId};
 use cairn_node::internals::{Contact, Member, Problem, ProblemKind, ShardState, Survey, excessive_skew, problems};
@@ -40,6 +40,10 @@ struct ClusterView {
     diverged: Vec<u32>,
     /// False while a node has a newer state machine than a shard uses, so that it can still be rolled back.
     upgrade_finished: bool,
+    /// Whether no problem makes the cluster unhealthy.
+    healthy: bool,
+    /// Each with its remedy, the critical ones first.
+    problems: Vec<String>,
 }
 
 /// The status of one node.
@@ -96,6 +100,8 @@ pub struct ShardView {
     leader: Option<u64>,
     /// Whether the leader responded. Without a quorum, followers keep reporting a dead leader.
     leader_answers: bool,
+    /// Whether that leader works. One that has lost its quorum still responds.
+    has_working_leader: bool,
     term: u64,
     committed_index: u64,
     applied_index: u64,
@@ -149,7 +155,8 @@ impl Row for ShardView {
         let lags: Vec<_> = self.lags.iter().map(lag).collect();
         let leader = match self.leader {
             None => "none".to_owned(),
-            Some(leader) if self.leader_answers => leader.to_string(),
+            Some(leader) if self.has_working_leader => leader.to_string(),
+            Some(leader) if self.leader_answers => format!("{leader} (no quorum)"),
             Some(leader) => format!("{leader} (no response)"),
         };
         vec![
@@ -189,9 +196,12 @@ pub async fn run(check: bool, options: &GlobalOptions) -> anyhow::Result<()> {
     }
     let survey = survey(&endpoint, &first, deadline, &options.credentials).await;
     let problems = problems(&survey);
-    let printed = ClusterView::of(first.cluster_id, &survey).print(options);
+    let printed = ClusterView::of(first.cluster_id, &survey, &problems).print(options);
     // The tables show the other problems.
-    for problem in problems.iter().filter(|problem| !problem.kind.is_unhealthy() || problem.kind == ProblemKind::InvalidFile) {
+    let is_warning = |kind: &ProblemKind| {
+        !kind.is_unhealthy() || *kind == ProblemKind::InvalidFile || *kind == ProblemKind::NoLeader && !check
+    };
+    for problem in problems.iter().filter(|problem| is_warning(&problem.kind)) {
         eprint_line(format_args!("cairn: warning: {}", describe(problem)));
     }
     // The verdict takes precedence, because a broken pipe (as with `head`) exits with 0.
@@ -229,13 +239,15 @@ fn check_same_cluster(responses: &[Response]) -> anyhow::Result<()> {
 }
 
 impl ClusterView {
-    fn of(cluster_id: String, survey: &Survey) -> Self {
+    fn of(cluster_id: String, survey: &Survey, problems: &[Problem]) -> Self {
         Self {
             cluster_id,
             shards: shard_views(survey),
             nodes: survey.members.iter().map(node_view).collect(),
             diverged: survey.diverged_shards(),
             upgrade_finished: (0..survey.shard_count).all(|shard| is_upgraded(shard, survey)),
+            healthy: !problems.iter().any(|problem| problem.kind.is_unhealthy()),
+            problems: problems.iter().map(describe).collect(),
         }
     }
 
@@ -499,16 +511,17 @@ fn node_view(member @ Member { node, contact }: &Member) -> NodeView {
 }
 
 fn shard_views(survey: &Survey) -> Vec<ShardView> {
-    survey.shards().iter().map(|ShardState { shard, .. }| shard_view(shard, survey)).collect()
+    survey.shards().iter().map(|state| shard_view(state, survey)).collect()
 }
 
-fn shard_view(state: &Shard, survey: &Survey) -> ShardView {
+fn shard_view(&ShardState { shard: state, leader: working, .. }: &ShardState<'_>, survey: &Survey) -> ShardView {
     let leader = survey.status_of(state.leader);
     let reachable = |node_id| survey.status_of(node_id).is_some() && !leader.is_some_and(|leader| leader.cannot_reach(node_id));
     ShardView {
         shard: state.shard,
         leader: (state.leader != 0).then_some(state.leader),
         leader_answers: leader.is_some(),
+        has_working_leader: working.is_some(),
         term: state.term,
         committed_index: state.committed_index,
         applied_index: state.applied_index,

@@ -1,7 +1,9 @@
+use cairn_api::v1::Shard;
+
 use super::*;
 
 fn status(node_id: u64, term: u64, leader: u64) -> StatusResponse {
-    let shard = Shard { leader, term, ..Shard::default() };
+    let shard = Shard { leader, term, voters: vec![1, 2, 3], ..Shard::default() };
     StatusResponse { node_id, shards: 1, shard_states: vec![shard], ..StatusResponse::default() }
 }
 
@@ -87,9 +89,11 @@ fn unreachable_follower_shows_no_lag() {
 }
 
 #[test]
-fn dead_leader_without_successor_is_shown_as_unresponsive() {
+fn leader_that_is_dead_or_has_lost_its_quorum_is_marked() {
     let (gone, follower) = (status(1, 4, 1), status(2, 4, 1));
     let leader = |statuses: &[&StatusResponse]| view(statuses).cells()[1].clone();
     assert_eq!(leader(&[&gone, &follower]), "1");
     assert_eq!(leader(&[&follower]), "1 (no response)");
+    let peers = [2, 3].map(|node_id| PeerStatus { node_id, reachable: false, ..Default::default() }).to_vec();
+    assert_eq!(leader(&[&StatusResponse { peers, ..gone }]), "1 (no quorum)");
 }
