@@ -195,6 +195,8 @@ async fn import_with_delete_marks_also_needs_the_delete_grant() {
 #[tokio::test]
 async fn importer_of_every_id_stores_source_offsets_but_deletes_nothing() {
     let secured = Secured::start(1, 1, &policy(&[("importer", "import = ['']")])).await;
+    // Until a new leader has applied an entry, it asks callers to retry the newest commands.
+    secured.seed("other", 1).await;
     let mut request = crate::sources::import_request("a");
     secured.unary::<v1::WriteResponse>("importer", "Sources/Import", &request).await.unwrap();
     let mark = v1::MarkSourceRequest { source: request.source.clone(), mark: Some(v1::mark_source_request::Mark::CopiedTo(1)) };
