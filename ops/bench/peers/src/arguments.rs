@@ -5,10 +5,14 @@ use std::time::Duration;
 
 use cairn_bench_peers::systems::{SystemName, baseline_with, cairn_with};
 use cairn_bench_peers::{Contender, Plan, Point, Sizes};
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Parser, ValueEnum};
 
 /// Disk usage counts as settled once it is unchanged for this long. Longer than any system's cleanup interval.
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
+
+/// The name that selects all headline points.
+const HEADLINE: &str = "headline";
 
 /// Runs the same workloads on Cairn, etcd, NATS JetStream and PostgreSQL, and compares them.
 ///
@@ -20,7 +24,8 @@ pub struct Arguments {
     /// Number of rounds. The systems run one after another in each round.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     rounds: u16,
-    /// Measurement time per point, in seconds. `actors-100k`, `actors-1m` and `actors-real` take at least 20.
+    /// Measurement time per point, in seconds. The points of the large store end with their work, and `store-steady` takes
+    /// at least 20.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     seconds: f64,
     /// Warm-up time per point, in seconds.
@@ -30,12 +35,14 @@ pub struct Arguments {
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME,..")]
     pub systems: Vec<SystemName>,
     /// Points (workloads) to run [default: all except the long ones].
-    #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME,..")]
-    points: Vec<Point>,
-    /// Journals of the `actors-100k` and `actors-real` points. `actors-1m` and `recovery-at-scale` have ten times as many, and
-    /// `actors-recovery` a tenth.
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    #[arg(long, value_parser = point_names(), value_delimiter = ',', value_name = "NAME,..")]
+    points: Vec<Points>,
+    /// Journals of the large store. `append-10m` has ten times as many.
+    #[arg(long, default_value_t = Sizes::default().store_journals as u32, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     journals: u32,
+    /// Appends per second of the `store-steady` point.
+    #[arg(long, default_value_t = Sizes::default().store_events_per_second, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    store_rate: u32,
     /// Duration of the `steady` point, in seconds.
     #[arg(long, default_value_t = Sizes::default().steady_seconds, value_parser = seconds)]
     steady_seconds: f64,
@@ -73,6 +80,18 @@ pub struct Arguments {
     pub document: Option<PathBuf>,
 }
 
+/// The points that one name selects.
+#[derive(Clone, Debug)]
+struct Points(Vec<Point>);
+
+fn point_names() -> impl TypedValueParser<Value = Points> {
+    let all = || Point::value_variants().iter().copied();
+    let headline = PossibleValue::new(HEADLINE).help("All headline points");
+    let names = std::iter::once(headline).chain(all().filter_map(|point| point.to_possible_value()));
+    PossibleValuesParser::new(names)
+        .map(move |name| Points(all().filter(|point| point.name() == name || name == HEADLINE && point.is_headline()).collect()))
+}
+
 fn seconds(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(seconds) if (0.1..=3_600.0).contains(&seconds) => Ok(seconds),
@@ -90,13 +109,19 @@ fn setting(text: &str) -> Result<String, String> {
 impl Arguments {
     /// The benchmark plan.
     pub fn plan(&self) -> Plan {
+        let named: Vec<_> = self.points.iter().flat_map(|points| points.0.iter().copied()).collect();
         Plan {
-            points: or_all(&self.points).into_iter().filter(|point| !point.is_long() || self.points.contains(point)).collect(),
+            points: or_all(&named).into_iter().filter(|point| !point.is_long() || named.contains(point)).collect(),
             rounds: self.rounds.into(),
             warm_up: Duration::from_secs_f64(self.warm_up_seconds),
             duration: Duration::from_secs_f64(self.seconds),
             quiet_period: QUIET_PERIOD,
-            sizes: Sizes { scattered_journals: self.journals as usize, steady_seconds: self.steady_seconds, ..Sizes::default() },
+            sizes: Sizes {
+                store_journals: self.journals as usize,
+                store_events_per_second: self.store_rate,
+                steady_seconds: self.steady_seconds,
+                ..Sizes::default()
+            },
         }
     }
 
@@ -162,6 +187,16 @@ mod tests {
             (plan.points, plan.rounds, plan.duration),
             (vec![Point::Append1, Point::Growth], 2, Duration::from_millis(500))
         );
+    }
+
+    #[test]
+    fn headline_selects_the_large_store_and_the_large_events() {
+        let plan = parse("peers --points headline,append-10m --journals 2000").expect("names").plan();
+        for point in [Point::AppendLarge, Point::StoreAppend, Point::DeletedTag, Point::StoreGroupBusy, Point::Append10m] {
+            assert!(plan.points.contains(&point), "{point}");
+        }
+        assert!(!plan.points.contains(&Point::Append1));
+        assert_eq!(plan.sizes.store_journals, 2_000);
     }
 
     #[test]

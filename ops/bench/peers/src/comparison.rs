@@ -47,6 +47,12 @@ impl Measure {
     /// Write throughput relative to the baseline.
     pub const EVENTS_OF_BASELINE: Self =
         higher("events/s relative to baseline", |sample| of_baseline(sample, |flow| flow.events_per_second));
+    /// Read throughput relative to the baseline's write throughput.
+    pub const READS_OF_BASELINE: Self = higher("events read/s relative to baseline", |sample| reads_of(sample, &sample.baseline));
+    /// Read throughput relative to the concurrent write throughput.
+    pub const READS_OF_WRITES: Self = higher("events read/s relative to written", |sample| reads_of(sample, &sample.writes));
+    /// Bytes that all servers read from disk per event. It shows how cold a read was.
+    pub const FETCHED: Self = lower("B read from disk per event", |sample| sample.fetched_bytes_per_event);
     /// Write p99 relative to the baseline.
     pub const P99_OF_BASELINE: Self =
         lower("p99 relative to baseline", |sample| of_baseline(sample, |flow| flow.latency.p99_micros as f64));
@@ -86,7 +92,9 @@ impl Measure {
     pub fn headline(point: Point) -> Self {
         match point {
             Point::Idle => Self::IDLE,
-            Point::DiskSingles => Self::DISK,
+            Point::DiskSingles | Point::StoreDisk => Self::DISK,
+            Point::StoreSteady => Self::P99,
+            Point::StoreGroupBusy => Self::READS,
             Point::Restart => Self::RESTART,
             Point::Storm => Self::STORM,
             Point::Failover => Self::WAIT,
@@ -118,6 +126,10 @@ fn flow(sample: &Sample) -> Option<&Flow> {
 
 fn of_baseline(sample: &Sample, figure: fn(&Flow) -> f64) -> Option<f64> {
     Some(figure(sample.writes.as_ref()?) / figure(sample.baseline.as_ref()?)).filter(|ratio| ratio.is_finite())
+}
+
+fn reads_of(sample: &Sample, writes: &Option<Flow>) -> Option<f64> {
+    Some(sample.reads.as_ref()?.events_per_second / writes.as_ref()?.events_per_second).filter(|ratio| ratio.is_finite())
 }
 
 fn per_thousand(sample: &Sample, seconds: f64) -> Option<f64> {
@@ -296,6 +308,13 @@ pub(crate) mod tests {
         assert_eq!(Measure::EVENTS_OF_BASELINE.of(&with_baseline(1_000.0)), Some(0.9));
         assert_eq!(Measure::EVENTS_OF_BASELINE.of(&with_baseline(0.0)), None);
         assert_eq!(Measure::P99_OF_BASELINE.of(&appended(900.0).expect("a sample")), None);
+    }
+
+    #[test]
+    fn reads_are_compared_with_the_baseline_and_the_concurrent_writes() {
+        let flow = |events_per_second| appended(events_per_second).and_then(|sample| sample.writes);
+        let sample = Sample { reads: flow(400.0), writes: flow(50.0), baseline: flow(100.0), ..Sample::default() };
+        assert_eq!((Measure::READS_OF_BASELINE.of(&sample), Measure::READS_OF_WRITES.of(&sample)), (Some(4.0), Some(8.0)));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The points with consumers and subscribers. Each has its own cluster, because a consumer reads everything in it.
+//! Consumer groups and subscribers. Each point here has its own cluster, because a consumer reads everything in it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,24 +10,24 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::contender::System;
-use crate::cost::{measured, measured_once};
+use crate::cost::{measured, measured_once, open_meter};
 use crate::plan::{Plan, Point};
 use crate::report::{Flow, Sample};
 use crate::work::{Appenders, append_interleaved};
 
 const MEMBERS: usize = 4;
-/// A group that needs longer for its backlog fails the point.
-const CATCH_UP_DEADLINE: Duration = Duration::from_secs(300);
+/// A group that gets no event for this long has lost the rest.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The members of one group, which acknowledge every batch as soon as they have it.
-struct Group {
+pub(crate) struct Group {
     members: JoinSet<Result<()>>,
     consumed: watch::Receiver<u64>,
     stop: watch::Sender<bool>,
 }
 
 impl Group {
-    async fn join(system: &Arc<dyn System>, meter: &Meter) -> Result<Self> {
+    pub async fn join(system: &Arc<dyn System>, meter: &Meter) -> Result<Self> {
         let ((count, consumed), stop, mut members) = (watch::channel(0), watch::Sender::new(false), JoinSet::new());
         for _ in 0..MEMBERS {
             let mut member = system.group_member().await.context("join the group")?;
@@ -48,10 +48,16 @@ impl Group {
         Ok(Self { members, consumed, stop })
     }
 
+    /// Waits until the members have consumed at least `events`, have all ended, or get no more.
+    pub async fn reach(&mut self, events: u64) {
+        while *self.consumed.borrow_and_update() < events {
+            let Ok(Ok(())) = tokio::time::timeout(IDLE_TIMEOUT, self.consumed.changed()).await else { return };
+        }
+    }
+
     /// Waits until the members have consumed `events`, and stops them. Fails if they got more, which would be repeats.
-    async fn finish(mut self, events: u64) -> Result<()> {
-        let reached = async { self.consumed.wait_for(|consumed| *consumed >= events).await.is_ok() };
-        let _ = tokio::time::timeout(CATCH_UP_DEADLINE, reached).await;
+    pub async fn finish(mut self, events: u64) -> Result<()> {
+        self.reach(events).await;
         self.stop.send_replace(true);
         finish(self.members).await?;
         let consumed = *self.consumed.borrow();
@@ -64,12 +70,19 @@ impl Group {
 pub(crate) async fn catch_up(system: &Arc<dyn System>, plan: &Plan) -> Result<Sample> {
     let events = append_interleaved(system, &Point::CatchUp.name(), plan.sizes.backlog_events).await.context("fill journals")?;
     system.restart_all().await.context("restart the servers")?;
-    let meter = Meter::start(Duration::ZERO, CATCH_UP_DEADLINE);
-    measured_once(system, &meter, async {
+    consume_backlog(system, events).await
+}
+
+/// A new group consumes all `events` of the cluster. It is then deleted, so that the next one starts from the first event too.
+pub(crate) async fn consume_backlog(system: &Arc<dyn System>, events: u64) -> Result<Sample> {
+    let meter = open_meter();
+    let consume = async {
         system.create_group(true).await.context("create the group")?;
         Group::join(system, &meter).await?.finish(events).await
-    })
-    .await
+    };
+    let sample = measured_once(system, None, Some(&meter), consume).await;
+    let deleted = system.delete_group().await.context("delete the group");
+    sample.and_then(|sample| deleted.map(|()| sample))
 }
 
 /// Writers with a group that consumes their events.

@@ -74,17 +74,13 @@ pub trait System: Send + Sync {
     /// `attempt_timeout` limits one attempt. A client with its own retries may ignore it.
     async fn writer(&self, journal: &str, attempt_timeout: Duration) -> Result<Box<dyn Writer>>;
 
-    /// Creates a writer that claims nothing, and moves between journals with [`Writer::switch_to`].
-    async fn roaming_writer(&self, attempt_timeout: Duration) -> Result<Box<dyn Writer>> {
-        self.writer("unused", attempt_timeout).await
-    }
-
-    /// Like [`System::roaming_writer`], for single events with a manifest and a tag. The cluster gets no other writes.
-    async fn real_event_writer(&self, _attempt_timeout: Duration) -> Result<Box<dyn Writer>> {
+    /// Creates a writer of single events with a manifest and a tag. It claims nothing, and moves between journals with
+    /// [`Writer::switch_to`]. The cluster gets no other events.
+    async fn roaming_writer(&self, _attempt_timeout: Duration) -> Result<Box<dyn Writer>> {
         bail!(NOT_MEASURED)
     }
 
-    /// Preallocates what a long-running cluster would already have for writing about this many small events.
+    /// Preallocates what a long-running cluster would already have for writing about this many events of the large store.
     async fn reserve(&self, _events: usize) -> Result<()> {
         Ok(())
     }
@@ -97,6 +93,26 @@ pub trait System: Send + Sync {
     /// Like [`System::replay`], but as a starting actor would: also claims the journal if the system supports that.
     async fn recover(&self, journal: &str) -> Result<u64> {
         self.replay(journal).await
+    }
+
+    /// Loads the latest snapshot of a roaming writer's journal and replays the events after it. Claims nothing.
+    async fn recover_from_snapshot(&self, _journal: &str) -> Result<Recovered> {
+        bail!(NOT_MEASURED)
+    }
+
+    /// Reads the selected events of the roaming writers in commit order, and returns their number.
+    async fn scan(&self, _selection: Selection<'_>) -> Result<u64> {
+        bail!(NOT_MEASURED)
+    }
+
+    /// Has a server compute the storage statistics of all journals, and returns their number of events.
+    async fn stats(&self) -> Result<u64> {
+        bail!(NOT_MEASURED)
+    }
+
+    /// Saves each journal's state as a snapshot at event `to`, and permanently deletes the events up to that one.
+    async fn delete_under_snapshots(&self, _snapshots: &[(String, Bytes)], _to: u64) -> Result<()> {
+        bail!(NOT_MEASURED)
     }
 
     /// Reads a journal's highest sequence number, linearizably.
@@ -144,8 +160,8 @@ pub trait System: Send + Sync {
         bail!(NOT_MEASURED)
     }
 
-    /// Stops all servers gracefully, starts them again, and waits until they serve and the readers are connected. The cluster is
-    /// only read afterwards.
+    /// Stops all servers gracefully, starts them again, and waits until they serve and the readers are connected. Earlier
+    /// writers must not be used afterwards.
     async fn restart_all(&self) -> Result<()> {
         bail!(NOT_MEASURED)
     }
@@ -170,25 +186,54 @@ pub trait GroupMember: Send {
     async fn consume(&mut self) -> Result<u64>;
 }
 
-/// The end of a journal, as its writer knows it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Tail {
-    /// The highest sequence number.
-    pub highest: u64,
-    /// See [`Writer::position`].
-    pub position: u64,
+/// The number of slices into which persistence ids are hashed.
+pub(crate) const SLICES: u16 = 1024;
+
+/// The events that a scan reads.
+#[derive(Clone, Copy, Debug)]
+pub enum Selection<'a> {
+    /// All events.
+    All,
+    /// The events with this tag.
+    Tag(&'a str),
+    /// The events of one entity type in a range of slices.
+    Slices {
+        /// The start of the entity type's persistence ids.
+        prefix: &'a str,
+        /// The first slice.
+        first: u16,
+        /// The last slice, inclusive.
+        last: u16,
+    },
+}
+
+/// What a recovery returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Recovered {
+    /// The snapshot's sequence number, or 0 if there is none.
+    pub snapshot_at: u64,
+    /// The number of events after it.
+    pub events: u64,
+}
+
+impl fmt::Display for Recovered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.snapshot_at {
+            0 => write!(f, "{} events and no snapshot", self.events),
+            number => write!(f, "{} events after a snapshot at {number}", self.events),
+        }
+    }
 }
 
 /// The writer of one journal.
 #[async_trait]
 pub trait Writer: Send {
-    /// Appends `events` copies of `payload`, and returns once they are as durable as the system makes them. If another writer has
+    /// Appends one event for each payload, and returns once they are as durable as the system makes them. If another writer has
     /// written to the journal, at least the first event is rejected. A retry never stores duplicates.
     ///
     /// # Errors
     /// Fails if the events are not known to be stored; see [`Writer::resume`].
-    async fn append(&mut self, payload: &Bytes, events: usize) -> Result<()>;
+    async fn append(&mut self, payloads: &[Bytes]) -> Result<()>;
 
     /// Resolves the outcome of the last append and continues after the stored events. Returns the highest sequence number.
     ///
@@ -198,17 +243,12 @@ pub trait Writer: Send {
         bail!(NOT_MEASURED)
     }
 
-    /// Continues with another journal, which ends at `tail`. Sends no request.
+    /// Continues with another journal, which ends at `highest`. Sends no request.
     ///
     /// # Errors
     /// Fails if this writer is bound to its journal.
-    fn switch_to(&mut self, _journal: String, _tail: Tail) -> Result<()> {
+    fn switch_to(&mut self, _journal: String, _highest: u64) -> Result<()> {
         bail!(NOT_MEASURED)
-    }
-
-    /// The system's own position of the journal's last event, if the next append must name it.
-    fn position(&self) -> u64 {
-        0
     }
 }
 
@@ -227,23 +267,15 @@ impl<W> IdempotentBatches<W> {
 
 #[async_trait]
 impl<W: Writer> Writer for IdempotentBatches<W> {
-    async fn append(&mut self, payload: &Bytes, events: usize) -> Result<()> {
-        ensure!(events == 1 || !self.is_in_doubt, "the batch may be stored already");
+    async fn append(&mut self, payloads: &[Bytes]) -> Result<()> {
+        ensure!(payloads.len() == 1 || !self.is_in_doubt, "the batch may be stored already");
         self.is_in_doubt = true;
-        self.writer.append(payload, events).await?;
+        self.writer.append(payloads).await?;
         self.is_in_doubt = false;
         Ok(())
     }
 
     async fn resume(&mut self) -> Result<u64> {
         self.writer.resume().await.inspect(|_| self.is_in_doubt = false)
-    }
-
-    fn switch_to(&mut self, journal: String, tail: Tail) -> Result<()> {
-        self.writer.switch_to(journal, tail)
-    }
-
-    fn position(&self) -> u64 {
-        self.writer.position()
     }
 }

@@ -9,7 +9,7 @@ use cairn_bench::Meter;
 use tokio::time::Instant;
 
 use crate::contender::System;
-use crate::machine::{ProcessorTime, disk_bytes, memory_bytes, written_bytes};
+use crate::machine::{DiskTraffic, ProcessorTime, disk_bytes, disk_traffic, memory_bytes};
 use crate::process::ids;
 use crate::report::{Flow, Sample, Usage};
 
@@ -33,42 +33,65 @@ pub(crate) async fn measured(
         tokio::time::sleep_until(meter.end()).await;
         Ok((before, read_off_thread(&servers).await?, started.elapsed()))
     };
-    let ((), ((before, written_before), (after, written_after), between)) = tokio::try_join!(load, gauges)?;
-    let memory = memory_bytes(&servers)?;
-    let (usage, others) = (usage(before, after, memory), others_processors(before, after, between));
-    let seconds = (meter.end() - meter.begin()).as_secs_f64();
-    let flow = |meter: &Meter| Flow::of(&meter.counts(), seconds);
-    let (writes, reads) = (writes.map(flow), reads.map(flow));
-    let written = written_after.zip(written_before).map(|(after, before)| after.saturating_sub(before) as f64);
-    let events = writes.as_ref().map(|flow| flow.events as f64).filter(|events| *events > 0.0);
-    let disk_bytes_per_event = written.zip(events).map(|(written, events)| written / events);
-    Ok(Sample { writes, reads, usage: Some(usage), others_processors: Some(others), disk_bytes_per_event, ..Sample::default() })
+    let ((), (before, after, between)) = tokio::try_join!(load, gauges)?;
+    sample(&servers, [writes, reads], meter.end() - meter.begin(), [before, after], between)
 }
 
-/// Like [`measured`], for a fixed amount of reading. The measurement ends with `load`.
+/// A meter whose window outlasts any fixed amount of work.
+pub(crate) fn open_meter() -> Meter {
+    Meter::start(Duration::ZERO, Duration::from_hours(24))
+}
+
+/// Like [`measured`], for a fixed amount of work. The measurement ends with `load`, or with the meters if they end first.
 pub(crate) async fn measured_once(
     system: &Arc<dyn System>,
-    reads: &Meter,
+    writes: Option<&Meter>,
+    reads: Option<&Meter>,
     load: impl Future<Output = Result<()>>,
 ) -> Result<Sample> {
-    let servers = ids(system.servers());
-    let (before, started) = (ProcessorTime::read(&servers)?, Instant::now());
+    let (meter, servers) = (writes.or(reads).context("no meter was given")?, ids(system.servers()));
+    let (before, started) = (read_gauges(&servers)?, Instant::now());
     load.await?;
-    let (took, after) = (started.elapsed(), ProcessorTime::read(&servers)?);
+    let (took, after) = (started.elapsed(), read_gauges(&servers)?);
+    sample(&servers, [writes, reads], took.min(meter.end() - started), [before, after], took)
+}
+
+type Gauges = (ProcessorTime, Option<DiskTraffic>);
+
+fn read_gauges(servers: &[u32]) -> Result<Gauges> {
+    Ok((ProcessorTime::read(servers)?, disk_traffic(servers)))
+}
+
+/// Summarizes the meters of writes and reads over `window`, and two readings of the gauges that are `between` apart.
+fn sample(
+    servers: &[u32],
+    meters: [Option<&Meter>; 2],
+    window: Duration,
+    [(before, traffic_before), (after, traffic_after)]: [Gauges; 2],
+    between: Duration,
+) -> Result<Sample> {
+    let [writes, reads] = meters.map(|meter| Some(Flow::of(&meter?.counts(), window.as_secs_f64())));
+    let per_event = |flow: &Option<Flow>, bytes: fn(DiskTraffic) -> u64| {
+        let events = flow.as_ref().map(|flow| flow.events).filter(|events| *events > 0)?;
+        Some(bytes(traffic_after?).saturating_sub(bytes(traffic_before?)) as f64 / events as f64)
+    };
     Ok(Sample {
-        reads: Some(Flow::of(&reads.counts(), took.as_secs_f64())),
-        usage: Some(usage(before, after, memory_bytes(&servers)?)),
-        others_processors: Some(others_processors(before, after, took)),
+        disk_bytes_per_event: per_event(&writes, |traffic| traffic.written),
+        fetched_bytes_per_event: per_event(&reads, |traffic| traffic.fetched),
+        writes,
+        reads,
+        usage: Some(usage(before, after, memory_bytes(servers)?)),
+        others_processors: Some(others_processors(before, after, between)),
         ..Sample::default()
     })
 }
 
-/// Reads CPU times and bytes written off the client thread. With many server processes this is slow, and would inflate the
+/// Reads CPU times and disk traffic off the client thread. With many server processes this is slow, and would inflate the
 /// latency of requests in flight.
 #[expect(clippy::disallowed_methods, reason = "real processes are measured: nothing is simulated")]
-async fn read_off_thread(servers: &[u32]) -> Result<(ProcessorTime, Option<u64>)> {
+async fn read_off_thread(servers: &[u32]) -> Result<Gauges> {
     let servers = servers.to_vec();
-    tokio::task::spawn_blocking(move || Ok((ProcessorTime::read(&servers)?, written_bytes(&servers)))).await?
+    tokio::task::spawn_blocking(move || read_gauges(&servers)).await?
 }
 
 /// Runs a point and records the background load during it, unless the point has recorded its own.
@@ -102,13 +125,13 @@ pub(crate) async fn disk_bytes_per_event(
 }
 
 /// Disk usage of all nodes, excluding their WALs.
-fn data_bytes(system: &Arc<dyn System>) -> u64 {
+pub(crate) fn data_bytes(system: &Arc<dyn System>) -> u64 {
     let log_bytes = |dir: &Path| system.log_folder().map_or(0, |log| disk_bytes(&dir.join(log)));
     system.data_dirs().iter().map(|dir| disk_bytes(dir).saturating_sub(log_bytes(dir))).sum()
 }
 
 /// Returns the size once it has been unchanged for `quiet_period`.
-async fn stable_size(mut size: impl FnMut() -> u64, quiet_period: Duration) -> Result<u64> {
+pub(crate) async fn stable_size(mut size: impl FnMut() -> u64, quiet_period: Duration) -> Result<u64> {
     let end = Instant::now() + STABLE_SIZE_DEADLINE;
     let (mut last, mut since) = (size(), Instant::now());
     while since.elapsed() < quiet_period {

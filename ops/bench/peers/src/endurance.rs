@@ -11,9 +11,10 @@ use cairn_bench::{Counts, Meter};
 
 use crate::contender::System;
 use crate::cost::{disk_bytes_per_event, measured};
+use crate::payload::JSON_BYTES;
 use crate::plan::{Append, Plan, Point};
 use crate::report::{Flow, Sample};
-use crate::work::{self, Appenders, FILL_BYTES};
+use crate::work::{self, Appenders};
 
 /// Enough writers that each write completes before that writer's next one is due, unless the system stalls.
 const STEADY_WRITERS: usize = 1024;
@@ -63,7 +64,7 @@ pub(crate) async fn replace(system: &Arc<dyn System>, plan: &Plan) -> Result<Sam
         writes: Some(Flow::of(&counts, written_for.as_secs_f64())),
         baseline: Some(Flow::of(&before, plan.duration.as_secs_f64())),
         // Events written during the replacement are transferred too, but not counted.
-        filled_bytes_per_second: Some((past + before.events) as f64 * FILL_BYTES as f64 / took.as_secs_f64()),
+        filled_bytes_per_second: Some((past + before.events) as f64 * JSON_BYTES as f64 / took.as_secs_f64()),
         ..Sample::default()
     })
 }

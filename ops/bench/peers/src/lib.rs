@@ -13,7 +13,6 @@
 //!   it.
 //! - Dropping a server's handle kills its process, however the run ends.
 
-mod actors;
 mod comparison;
 mod consumers;
 mod contender;
@@ -23,6 +22,7 @@ mod endurance;
 mod failover;
 mod machine;
 mod pairs;
+mod payload;
 mod plan;
 mod plots;
 mod process;
@@ -30,16 +30,18 @@ mod report;
 mod runner;
 mod shape;
 mod statistics;
+mod store;
 pub mod systems;
 mod tables;
 mod work;
 
 pub use comparison::{Better, Comparison, Figure, Measure};
-pub use contender::{Contender, GroupMember, Skipped, System, Tail, Writer};
+pub use contender::{Contender, GroupMember, Recovered, Selection, Skipped, System, Writer};
 pub use document::{DocumentError, replace_figures};
 pub use failover::Failover;
 pub use machine::{Machine, RealDisk};
 pub use pairs::pairs_text;
+pub use payload::Content;
 pub use plan::{Plan, Point, Sizes};
 pub use plots::draw;
 pub use report::{ContenderReport, Flow, LatencyBucket, PointReport, Report, Sample, Usage};

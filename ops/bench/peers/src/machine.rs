@@ -105,20 +105,31 @@ pub(crate) fn memory_bytes(servers: &[u32]) -> Result<u64> {
     Ok(bytes)
 }
 
-/// Bytes that the servers and their descendants, running or exited, have written to disk. `None` if the kernel does not tell.
-///
-/// The kernel counts a page when it becomes dirty. Pages of files that were deleted before writeback are subtracted.
-pub(crate) fn written_bytes(servers: &[u32]) -> Option<u64> {
-    let (mut written, mut canceled) = (0, 0);
+/// Cumulative disk traffic, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DiskTraffic {
+    /// The kernel counts a page when it becomes dirty. Pages of files that were deleted before writeback are subtracted.
+    pub written: u64,
+    /// Excludes reads that the page cache served.
+    pub fetched: u64,
+}
+
+/// The traffic of the servers and their descendants, running or exited. `None` if the kernel does not report it.
+pub(crate) fn disk_traffic(servers: &[u32]) -> Option<DiskTraffic> {
+    let (mut written, mut canceled, mut fetched) = (0, 0, 0);
     for stat in trees(&processes().ok()?, servers) {
         match Process::new(stat.pid).and_then(|process| process.io()) {
-            Ok(io) => (written, canceled) = (written + io.write_bytes, canceled + io.cancelled_write_bytes),
+            Ok(io) => {
+                written += io.write_bytes;
+                canceled += io.cancelled_write_bytes;
+                fetched += io.read_bytes;
+            }
             Err(_) if servers.contains(&stat.pid.cast_unsigned()) => return None,
             // A child may have exited since it was listed.
             Err(_) => {}
         }
     }
-    (!servers.is_empty()).then(|| written.saturating_sub(canceled))
+    (!servers.is_empty()).then(|| DiskTraffic { written: written.saturating_sub(canceled), fetched })
 }
 
 /// Drops the files under `dir` from the page cache.
@@ -243,9 +254,9 @@ mod tests {
         let server = crate::process::Server::start("x", command, dir.path().join("log")).expect("a shell");
         let is_done = async || Ok(std::fs::metadata(dir.path().join("done"))?);
         crate::process::until_ready("the files are written", &[&server], is_done).await.expect("the script runs");
-        let written = written_bytes(&[server.id()]).expect("readable");
+        let written = disk_traffic(&[server.id()]).expect("readable").written;
         assert!(written >= 3_000_000, "{written}");
-        assert_eq!(written_bytes(&[]), None);
+        assert_eq!(disk_traffic(&[]), None);
     }
 
     #[test]

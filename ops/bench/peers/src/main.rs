@@ -160,8 +160,11 @@ impl Observer for Progress<'_> {
     fn measured(&self, point: Point, sample: &Sample) {
         let measure = Measure::headline(point);
         let describe = |measure: Measure| measure.of(sample).map(|figure| format!("{} {}", number(figure), measure.title));
-        let parts: Vec<_> =
-            [measure, Measure::P50, Measure::P99, Measure::WRITTEN, Measure::OTHERS].into_iter().filter_map(describe).collect();
+        let others = [Measure::COLD_READS, Measure::P50, Measure::P99, Measure::WRITTEN, Measure::FETCHED, Measure::OTHERS];
+        let parts: Vec<_> = std::iter::once(measure)
+            .chain(others.into_iter().filter(|other| other.title != measure.title))
+            .filter_map(describe)
+            .collect();
         eprintln!("      {point}: {}", parts.join(", "));
     }
 

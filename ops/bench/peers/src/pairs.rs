@@ -11,8 +11,15 @@ use crate::systems::{BASELINE, OURS};
 use crate::tables::number;
 
 /// Compared at every point that has them, after the point's own headline metric.
-const MEASURES: [Measure; 6] =
-    [Measure::EVENTS, Measure::P99, Measure::SERVERS_MICROS, Measure::WRITTEN, Measure::MEMORY, Measure::RESTART];
+const MEASURES: [Measure; 7] = [
+    Measure::EVENTS,
+    Measure::COLD_READS,
+    Measure::P99,
+    Measure::SERVERS_MICROS,
+    Measure::WRITTEN,
+    Measure::MEMORY,
+    Measure::RESTART,
+];
 
 /// Renders each pair, and the median and range of the ratios. Returns `None` if the run had no baseline.
 #[must_use]

@@ -6,10 +6,8 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
-use crate::shape::Shape;
+use crate::payload::Content;
 
-/// Payload of a small event, in bytes.
-const SMALL_BYTES: usize = 256;
 /// Payload of a large event, in bytes.
 const LARGE_BYTES: usize = 4096;
 
@@ -40,7 +38,7 @@ pub enum Point {
     Append1024,
     /// 16 writers of 100-event batches.
     AppendBatch,
-    /// 128 writers of large events.
+    /// Headline: 128 writers of incompressible events of 4 KiB.
     AppendLarge,
     /// Linearizable reads of the highest sequence number.
     Highest,
@@ -68,29 +66,51 @@ pub enum Point {
     Growth,
     /// Long: replaces a node with four million events under 128 writers.
     Replace,
-    /// Headline: 128 writes in flight over 100,000 existing journals, without claims. Then kills a Cairn node under that load.
-    #[value(name = "actors-100k")]
-    #[serde(rename = "actors-100k")]
-    Actors100k,
-    /// Headline: 128 writes in flight over 1,000,000 existing journals, without claims.
-    #[value(name = "actors-1m")]
-    #[serde(rename = "actors-1m")]
-    Actors1m,
-    /// Headline: after a restart of all servers, recovers 10,000 actors whose 100 events each were written one at a time.
-    ActorsRecovery,
-    /// Headline: as `actors-100k`, with long ids, a manifest and a tag. PostgreSQL has the tables of the JDBC plugin.
-    ActorsReal,
-    /// Headline, long: recovers 10,000 random actors out of a million with 20 events each, with a cold and a warm page cache.
-    RecoveryAtScale,
+    /// Headline: 128 writers append to the large store's journals in turn. Part of its fill, so it runs with any of its points.
+    StoreAppend,
+    /// Headline: appends to the large store at a fixed rate, each timed from its scheduled start.
+    StoreSteady,
+    /// Headline: the large store's disk usage per event and node.
+    StoreDisk,
+    /// Headline: recovers 10,000 random actors of the large store from disk, and then again from the caches.
+    StoreRecovery,
+    /// Headline: reads all events of the large store in order.
+    StoreAll,
+    /// Headline: reads one of its 50 tags.
+    StoreTag,
+    /// Headline: reads one of its four entity types in eight concurrent slice ranges.
+    StoreSlices,
+    /// Headline: a new group of four members consumes it.
+    StoreGroup,
+    /// Headline: the scan of `cairn journal stats`.
+    StoreStats,
+    /// Headline: `store-recovery`, once half of the journals have deleted two events under a snapshot.
+    DeletedRecovery,
+    /// Headline: `store-all` after those deletions.
+    DeletedAll,
+    /// Headline: `store-tag` after those deletions.
+    DeletedTag,
+    /// Headline: `store-slices` after those deletions.
+    DeletedSlices,
+    /// Headline: `store-group` after those deletions.
+    DeletedGroup,
+    /// Headline: `store-group` beside 128 writers. Runs last on the large store, because it adds events.
+    StoreGroupBusy,
+    /// Long: appends to a store with ten times as many journals, against `store-append`.
+    #[value(name = "append-10m")]
+    #[serde(rename = "append-10m")]
+    Append10m,
 }
 
-/// What a headline point stores before it measures.
+/// A way to read the large store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Actors {
-    pub journals: usize,
-    /// Events per journal.
-    pub events: usize,
-    pub shape: Shape,
+pub(crate) enum Read {
+    Recovery,
+    All,
+    Tag,
+    Slices,
+    Group,
+    Stats,
 }
 
 /// Parameters of an append workload.
@@ -98,8 +118,8 @@ pub(crate) struct Actors {
 pub struct Append {
     /// Number of writers, each with its own journal.
     pub writers: usize,
-    /// Payload of one event, in bytes.
-    pub payload_bytes: usize,
+    /// What the payloads contain.
+    pub content: Content,
     /// Events in each atomic write.
     pub batch: usize,
 }
@@ -108,68 +128,88 @@ impl Point {
     /// The points that differ only in the number of writers.
     pub const GROWING: [Self; 4] = [Self::Append1, Self::Append16, Self::Append128, Self::Append1024];
 
-    /// The points with far more journals than requests in flight, as real actor systems have.
-    pub const HEADLINE: [Self; 5] =
-        [Self::Actors100k, Self::Actors1m, Self::ActorsRecovery, Self::ActorsReal, Self::RecoveryAtScale];
-
     /// The parameters, if this is an append-only point.
     #[must_use]
     pub fn append(self) -> Option<Append> {
-        let append = |writers, payload_bytes, batch| Some(Append { writers, payload_bytes, batch });
+        let append = |writers, content, batch| Some(Append { writers, content, batch });
         match self {
-            Self::Append1 => append(1, SMALL_BYTES, 1),
-            Self::Append16 => append(16, SMALL_BYTES, 1),
-            Self::Append128 => append(128, SMALL_BYTES, 1),
-            Self::Append1024 => append(1024, SMALL_BYTES, 1),
-            Self::AppendBatch => append(16, SMALL_BYTES, 100),
-            Self::AppendLarge => append(128, LARGE_BYTES, 1),
+            Self::Append1 => append(1, Content::Json, 1),
+            Self::Append16 => append(16, Content::Json, 1),
+            Self::Append128 => append(128, Content::Json, 1),
+            Self::Append1024 => append(1024, Content::Json, 1),
+            Self::AppendBatch => append(16, Content::Json, 100),
+            Self::AppendLarge => append(128, Content::Random(LARGE_BYTES), 1),
             _ => None,
         }
     }
 
-    /// The journals, if this is a headline point. All scale with [`Sizes::scattered_journals`].
-    pub(crate) fn actors(self, sizes: &Sizes) -> Option<Actors> {
-        let journals = sizes.scattered_journals;
-        let (journals, events, shape) = match self {
-            // One event each would be too few for compactions to begin.
-            Self::Actors100k => (journals, 2, Shape::Bare),
-            Self::ActorsReal => (journals, 2, Shape::Real),
-            Self::Actors1m => (journals * 10, 1, Shape::Bare),
-            Self::ActorsRecovery => (journals.div_ceil(10), sizes.journal_events, Shape::Bare),
-            Self::RecoveryAtScale => (journals * 10, sizes.journal_events.div_ceil(5), Shape::Bare),
+    /// If the point only reads the large store: how, and whether half of the journals have deleted events first.
+    pub(crate) fn read(self) -> Option<(Read, bool)> {
+        Some(match self {
+            Self::StoreRecovery => (Read::Recovery, false),
+            Self::StoreAll => (Read::All, false),
+            Self::StoreTag => (Read::Tag, false),
+            Self::StoreSlices => (Read::Slices, false),
+            Self::StoreGroup => (Read::Group, false),
+            Self::StoreStats => (Read::Stats, false),
+            Self::DeletedRecovery => (Read::Recovery, true),
+            Self::DeletedAll => (Read::All, true),
+            Self::DeletedTag => (Read::Tag, true),
+            Self::DeletedSlices => (Read::Slices, true),
+            Self::DeletedGroup => (Read::Group, true),
             _ => return None,
-        };
-        Some(Actors { journals, events, shape })
+        })
+    }
+
+    /// Whether the point runs on the large store, which has far more journals than requests in flight, as actor systems do.
+    pub(crate) fn uses_store(self) -> bool {
+        (Self::StoreAppend..=Self::StoreGroupBusy).contains(&self)
+    }
+
+    /// Whether `--points headline` selects the point.
+    #[must_use]
+    pub fn is_headline(self) -> bool {
+        self.uses_store() || self == Self::AppendLarge
+    }
+
+    /// Whether the point's baseline is [`Point::StoreAppend`] in the same round.
+    pub(crate) fn is_relative_to_store_append(self) -> bool {
+        matches!(self, Self::StoreGroup | Self::DeletedGroup | Self::StoreGroupBusy | Self::Append10m)
     }
 
     /// The write load that accompanies the read and failure points.
     #[must_use]
     pub fn background() -> Append {
-        Append { writers: 128, payload_bytes: SMALL_BYTES, batch: 1 }
+        Append { writers: 128, content: Content::Json, batch: 1 }
     }
 
     /// Whether the point takes minutes and gigabytes. Such points run only when named.
     #[must_use]
     pub fn is_long(self) -> bool {
-        matches!(self, Self::Steady | Self::Growth | Self::Replace | Self::RecoveryAtScale)
+        matches!(self, Self::Steady | Self::Growth | Self::Replace | Self::Append10m)
     }
 
     /// Whether the point needs its own cluster.
     pub(crate) fn needs_own_cluster(self) -> bool {
-        self.is_long()
-            || Self::HEADLINE.contains(&self)
-            || matches!(self, Self::DiskSingles | Self::Restart | Self::CatchUp | Self::Consumed | Self::Watched)
+        self.is_long() || matches!(self, Self::DiskSingles | Self::Restart | Self::CatchUp | Self::Consumed | Self::Watched)
+    }
+
+    /// Whether `next` runs on the cluster of this point.
+    pub(crate) fn shares_cluster_with(self, next: Self) -> bool {
+        !self.needs_own_cluster() && !next.needs_own_cluster() && self.uses_store() == next.uses_store()
     }
 
     /// Whether only Cairn runs the point. The other systems do not report exactly when a node serves again, and would need hours
-    /// for these long points or fail to sustain their rate. The last two compare Cairn with itself.
+    /// for these long points or fail to sustain their rate. The others compare Cairn with itself, or need its groups or
+    /// statistics.
     pub(crate) fn is_cairn_only(self) -> bool {
         matches!(self, Self::Restart | Self::Steady | Self::Growth | Self::Replace | Self::Consumed | Self::Watched)
+            || matches!(self, Self::StoreGroup | Self::DeletedGroup | Self::StoreGroupBusy | Self::StoreStats)
     }
 
     /// Whether only Cairn and batched PostgreSQL run the point.
     pub(crate) fn is_for_closest_peer(self) -> bool {
-        matches!(self, Self::ActorsReal | Self::RecoveryAtScale)
+        self.uses_store() || self == Self::Append10m
     }
 
     /// Name on the command line and in the report.
@@ -181,10 +221,21 @@ impl Point {
 
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(Append { writers, payload_bytes, batch }) = self.append() {
+        if let Some(Append { writers, content, batch }) = self.append() {
             let of = if batch == 1 { String::new() } else { format!(" x {batch} events") };
             let writers = if writers == 1 { "1 writer".to_owned() } else { format!("{writers} writers") };
-            return write!(f, "append, {writers}{of}, {payload_bytes} B");
+            return write!(f, "append, {writers}{of}, {} B", content.bytes());
+        }
+        if let Some((read, is_half_deleted)) = self.read() {
+            let read = match read {
+                Read::Recovery => "recovery",
+                Read::All => "all events in order",
+                Read::Tag => "one tag",
+                Read::Slices => "one entity type by slices",
+                Read::Group => "a group's catch-up",
+                Read::Stats => "journal stats",
+            };
+            return write!(f, "{read}{}", if is_half_deleted { " after deletions" } else { "" });
         }
         f.write_str(match self {
             Self::Idle => "idle",
@@ -201,11 +252,11 @@ impl fmt::Display for Point {
             Self::Steady => "steady writes",
             Self::Growth => "large cluster, 128 writers",
             Self::Replace => "node replacement, 128 writers",
-            Self::Actors100k => "append, many actors",
-            Self::Actors1m => "append, ten times as many actors",
-            Self::ActorsRecovery => "recovery of actors after a restart",
-            Self::ActorsReal => "append, many actors, real events",
-            Self::RecoveryAtScale => "recovery of a few actors among many",
+            Self::StoreAppend => "appends",
+            Self::StoreSteady => "steady appends",
+            Self::StoreDisk => "disk usage",
+            Self::StoreGroupBusy => "a group's catch-up beside writers",
+            Self::Append10m => "appends to ten times as many journals",
             _ => "failover, 128 writers",
         })
     }
@@ -231,8 +282,10 @@ pub struct Sizes {
     pub backlog_events: usize,
     /// Duration of the idle point, in seconds.
     pub idle_seconds: f64,
-    /// Number of journals in [`Point::Actors100k`]. The other headline points have as many, ten times or a tenth as many.
-    pub scattered_journals: usize,
+    /// Journals of the large store.
+    pub store_journals: usize,
+    /// Write rate of [`Point::StoreSteady`].
+    pub store_events_per_second: u32,
     /// Write rate of the steady point.
     pub steady_events_per_second: u32,
     /// Duration of the steady point, in seconds.
@@ -254,7 +307,8 @@ impl Default for Sizes {
             restart_events: 1_000_000,
             backlog_events: 500_000,
             idle_seconds: 15.0,
-            scattered_journals: 100_000,
+            store_journals: 1_000_000,
+            store_events_per_second: 10_000,
             steady_events_per_second: 30_000,
             steady_seconds: 600.0,
             grown_events: 20_000_000,
@@ -294,7 +348,7 @@ mod tests {
     #[test]
     fn idle_runs_first_and_failover_last_on_the_shared_cluster() {
         let points = Point::value_variants();
-        let together: Vec<_> = points.iter().copied().filter(|point| !point.needs_own_cluster()).collect();
+        let together: Vec<_> = points.iter().copied().filter(|point| Point::Idle.shares_cluster_with(*point)).collect();
         assert_eq!((together.first(), together.last()), (Some(&Point::Idle), Some(&Point::Failover)));
         assert!(!together.iter().any(|point| point.is_cairn_only()), "every system runs the same preceding points");
         assert!(points.is_sorted(), "points are sorted before they run");

@@ -78,7 +78,8 @@ pub struct Sample {
     pub reads: Option<Flow>,
     /// The same reads, with the servers' files evicted from the page cache.
     pub cold_reads: Option<Flow>,
-    /// Writes of the same load on an empty cluster, before the node was killed, or without consumers.
+    /// Writes of the same load on an empty cluster, before the node was killed, or without consumers. For the points that
+    /// are compared with [`Point::StoreAppend`], its writes.
     pub baseline: Option<Flow>,
     /// Resource usage.
     pub usage: Option<Usage>,
@@ -87,6 +88,8 @@ pub struct Sample {
     /// Without `usage`: disk space per event and node, excluding the WAL. With `usage`: bytes that all servers wrote to disk per
     /// event, including the WAL.
     pub disk_bytes_per_event: Option<f64>,
+    /// Bytes that all servers read from disk, and not from the page cache, per event read. With `cold_reads`, during those.
+    pub fetched_bytes_per_event: Option<f64>,
     /// Server CPU usage when idle, as a percentage of one core.
     pub idle_percent: Option<f64>,
     /// Time from restarting a killed node until it serves, in seconds. The median, if there were several restarts.

@@ -13,7 +13,6 @@ use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use crate::actors::{self, TooSlow};
 use crate::contender::{Contender, System};
 use crate::cost::{disk_bytes_per_event, measured, with_background_load};
 use crate::failover::Record;
@@ -21,6 +20,7 @@ use crate::machine::{Machine, ProcessorTime};
 use crate::plan::{Append, Plan, Point};
 use crate::process::{POLL_INTERVAL, check_all_running, ids, until_within};
 use crate::report::{ContenderReport, ContenderSamples, Flow, PointReport, Report, Sample};
+use crate::store::{self, Store};
 use crate::work::{self, Appenders, Dataset, Datasets};
 use crate::{consumers, endurance, statistics};
 
@@ -57,6 +57,9 @@ pub trait Observer {
 /// Fails if a data directory cannot be created.
 pub async fn run(contenders: &[Box<dyn Contender>], plan: &Plan, dir: &Path, observer: &dyn Observer) -> Result<Report> {
     let mut points = plan.points.clone();
+    if points.iter().any(|point| point.uses_store() || point.is_relative_to_store_append()) {
+        points.push(Point::StoreAppend);
+    }
     points.sort_unstable();
     points.dedup();
     let (mut participants, mut reports) = (Vec::new(), Vec::new());
@@ -120,6 +123,15 @@ async fn until_tasks_end(before: usize) -> Result<()> {
     .await
 }
 
+/// Measures a point, and fails it if a server exited unexpectedly.
+async fn checked(system: &Arc<dyn System>, point: Point, measuring: impl Future<Output = Result<Sample>>) -> Result<Sample> {
+    let sample = with_background_load(measuring).await?;
+    if !matches!(point, Point::Failover | Point::Replace) {
+        check_all_running(system.servers())?;
+    }
+    Ok(sample)
+}
+
 /// One system in one round.
 struct Trial<'a> {
     plan: &'a Plan,
@@ -135,7 +147,7 @@ impl Trial<'_> {
     async fn run(&mut self) -> Result<()> {
         let selected = self.report.points.iter().enumerate().filter(|(_, report)| report.contenders[self.index].lacks.is_none());
         let selected: Vec<_> = selected.map(|(index, report)| (index, report.point)).collect();
-        for together in selected.chunk_by(|(_, one), (_, next)| !one.needs_own_cluster() && !next.needs_own_cluster()) {
+        for together in selected.chunk_by(|(_, one), (_, next)| one.shares_cluster_with(*next)) {
             let (data, indexes, tasks_before) = (self.folder()?, together.iter().map(|(index, _)| *index), tasks());
             self.measure_on_one_cluster(indexes.clone(), data.path()).await;
             if let Err(error) = until_tasks_end(tasks_before).await {
@@ -159,19 +171,22 @@ impl Trial<'_> {
             Ok(system) => system,
             Err(error) => return self.fail_all(indexes, &error),
         };
-        let datasets = Datasets::default();
+        let (plan, datasets, mut store) = (self.plan, Datasets::default(), None);
         for index in indexes {
             let point = self.report.points[index].point;
-            match self.measure_checked(&system, &datasets, point).await.with_context(|| point.to_string()) {
-                Ok(sample) => {
+            let measuring = async {
+                match point.uses_store() {
+                    true => store.get_or_insert_with(|| Store::new(&system, plan)).measure(point).await,
+                    false => self.measure(&system, &datasets, point).await,
+                }
+            };
+            match checked(&system, point, measuring).await.with_context(|| point.to_string()) {
+                Ok(mut sample) => {
+                    if point.is_relative_to_store_append() {
+                        sample.baseline = self.store_appends();
+                    }
                     self.observer.measured(point, &sample);
                     self.report.points[index].contenders[self.index].rounds[self.report.rounds] = Some(sample);
-                }
-                // Later rounds skip the point.
-                Err(error) if error.is::<TooSlow>() => {
-                    let reason = error.root_cause().to_string();
-                    self.observer.skipped(&format!("{}, {point}", self.contender.title()), &reason);
-                    self.report.points[index].contenders[self.index].lacks = Some(reason);
                 }
                 Err(error) => {
                     self.observer.failed(Some(point), &error);
@@ -191,13 +206,11 @@ impl Trial<'_> {
         self.report.points[index].contenders[self.index].failed = Some(format!("{error:#}"));
     }
 
-    /// Measures a point, and fails it if a server exited unexpectedly.
-    async fn measure_checked(&self, system: &Arc<dyn System>, datasets: &Datasets, point: Point) -> Result<Sample> {
-        let sample = with_background_load(self.measure(system, datasets, point)).await?;
-        if !matches!(point, Point::Failover | Point::Replace) {
-            check_all_running(system.servers())?;
-        }
-        Ok(sample)
+    /// The writes of [`Point::StoreAppend`] in this round. Their retries are reported with that point only.
+    fn store_appends(&self) -> Option<Flow> {
+        let point = self.report.points.iter().find(|report| report.point == Point::StoreAppend)?;
+        let sample = point.contenders[self.index].rounds[self.report.rounds].as_ref()?;
+        Some(Flow { retried: 0, ..sample.writes.clone()? })
     }
 
     async fn measure(&self, system: &Arc<dyn System>, datasets: &Datasets, point: Point) -> Result<Sample> {
@@ -205,15 +218,6 @@ impl Trial<'_> {
         system.run_maintenance().await.context("tidy")?;
         if let Some(append) = point.append() {
             return self.measure_append(system, point, append).await;
-        }
-        match (point, point.actors(&self.plan.sizes)) {
-            (Point::ActorsRecovery, Some(stored)) => return actors::recover(system, stored).await,
-            (Point::RecoveryAtScale, Some(stored)) => return actors::recover_sample(system, stored).await,
-            (_, Some(stored)) => {
-                let restarts = point == Point::Actors100k && self.contender.skip_reason(Point::Restart).is_none();
-                return actors::append(system, self.plan, stored, restarts).await;
-            }
-            (_, None) => {}
         }
         let dataset = datasets.read_by(point, system, self.plan.sizes).await.context("fill journals")?;
         match (point, dataset) {
@@ -245,6 +249,7 @@ impl Trial<'_> {
             (Point::CatchUp, _) => consumers::catch_up(system, self.plan).await,
             (Point::Consumed, _) => consumers::append_consumed(system, self.plan).await,
             (Point::Watched, _) => consumers::append_watched(system, self.plan).await,
+            (Point::Append10m, _) => store::append_widely(system, self.plan).await,
             (Point::Steady, _) => endurance::steady(system, self.plan).await,
             (Point::Growth, _) => self.measure_growth(system).await,
             (Point::Replace, _) => endurance::replace(system, self.plan).await,

@@ -4,11 +4,13 @@
 
 use std::fmt::Write as _;
 
+use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 
 use crate::comparison::{Comparison, Figure, Measure};
 use crate::plan::{Point, Sizes};
 use crate::report::Report;
+use crate::store::{EVENTS, WIDE_FACTOR};
 
 /// Placeholder for a missing result.
 const NO_RESULT: &str = "-";
@@ -39,30 +41,66 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
         labeled(&appends, Measure::CLIENT_PROCESSOR),
         labeled(&reads, Measure::CLIENT_PROCESSOR),
     ];
-    let journals = |point: Point| number(point.actors(sizes).map_or(0.0, |actors| actors.journals as f64));
-    let actors = |point: Point, what: &str| {
-        let mut rows = each(point, &[Measure::EVENTS, Measure::P99, Measure::SERVERS_MICROS, Measure::WRITTEN, Measure::MEMORY]);
-        rows.push(("s until a node killed under this load serves".to_owned(), point, Measure::RESTART));
-        Section { title: format!("{what} over {} journals, 128 in flight", journals(point)), rows }
+    let journals = number(sizes.store_journals as f64);
+    let appended = [Measure::EVENTS, Measure::P99, Measure::SERVERS_MICROS, Measure::WRITTEN, Measure::MEMORY];
+    let row = |label: &str, point: Point, measure: Measure| vec![(format!("{point}: {label}"), point, measure)];
+    let store_reads = |recovery: Point, scans: [Point; 3], group: Point| {
+        let rows = [
+            labeled(&[recovery], Measure::COLD_READS),
+            labeled(&[recovery], Measure::COLD_P99),
+            row("events/s, warm", recovery, Measure::EVENTS),
+            row("p99 ms, warm", recovery, Measure::P99),
+            labeled(&scans, Measure::EVENTS),
+            labeled(&[group], Measure::EVENTS),
+            row("relative to the append rate", group, Measure::READS_OF_BASELINE),
+        ];
+        rows.concat()
     };
+    let read_points: Vec<_> = Point::value_variants().iter().copied().filter(|point| point.read().is_some()).collect();
     vec![
-        actors(Point::Actors100k, "Appends"),
-        actors(Point::Actors1m, "Appends"),
-        actors(Point::ActorsReal, "Appends of real events"),
         Section {
-            title: format!(
-                "Recovery of {} actors of {} single events, after a restart",
-                journals(Point::ActorsRecovery),
-                sizes.journal_events
-            ),
-            rows: each(Point::ActorsRecovery, &[Measure::EVENTS, Measure::P99, Measure::SERVERS_MICROS, Measure::MEMORY]),
+            title: format!("Appends to {journals} journals in turn, 128 in flight"),
+            rows: [each(Point::StoreAppend, &appended), each(Point::StoreDisk, &[Measure::DISK])].concat(),
         },
         Section {
-            title: format!("Recovery of a hundredth of {} actors, after a restart", journals(Point::RecoveryAtScale)),
-            rows: each(
-                Point::RecoveryAtScale,
-                &[Measure::EVENTS, Measure::P99, Measure::SERVERS_MICROS, Measure::COLD_READS, Measure::COLD_P99],
+            title: format!(
+                "{} appends/s to {journals} journals, timed from each write's scheduled start",
+                number(sizes.store_events_per_second.into())
             ),
+            rows: each(Point::StoreSteady, &[Measure::P50, Measure::P99, Measure::LONGEST]),
+        },
+        Section {
+            title: format!("Reads of {journals} journals of {EVENTS} events, after a restart"),
+            rows: [
+                store_reads(Point::StoreRecovery, [Point::StoreAll, Point::StoreTag, Point::StoreSlices], Point::StoreGroup),
+                labeled(&[Point::StoreStats], Measure::EVENTS),
+            ]
+            .concat(),
+        },
+        Section {
+            title: "Reads once half of the journals have deleted events under a snapshot".to_owned(),
+            rows: store_reads(
+                Point::DeletedRecovery,
+                [Point::DeletedAll, Point::DeletedTag, Point::DeletedSlices],
+                Point::DeletedGroup,
+            ),
+        },
+        Section {
+            title: format!("A group's catch-up with {journals} journals beside 128 writers (baseline: the appends alone)"),
+            rows: vec![
+                ("events read/s".to_owned(), Point::StoreGroupBusy, Measure::READS),
+                ("events written/s".to_owned(), Point::StoreGroupBusy, Measure::EVENTS),
+                ("read relative to written".to_owned(), Point::StoreGroupBusy, Measure::READS_OF_WRITES),
+                ("read relative to baseline".to_owned(), Point::StoreGroupBusy, Measure::READS_OF_BASELINE),
+            ],
+        },
+        Section { title: "Bytes read from disk per event, all servers".to_owned(), rows: plain(&read_points, Measure::FETCHED) },
+        Section {
+            title: format!(
+                "Appends to {} journals, 128 in flight (baseline: {journals} journals)",
+                number((sizes.store_journals * WIDE_FACTOR) as f64)
+            ),
+            rows: [each(Point::Append10m, &appended), each(Point::Append10m, &[Measure::EVENTS_OF_BASELINE])].concat(),
         },
         Section { title: "Append throughput, events/s".to_owned(), rows: plain(&appends, Measure::EVENTS) },
         Section { title: "Append latency".to_owned(), rows: latencies.collect() },
@@ -140,7 +178,7 @@ fn sections(sizes: &Sizes) -> Vec<Section> {
         Section {
             title: "Disk and memory".to_owned(),
             rows: vec![
-                ("disk per 256 B event and node, excluding WAL, single writes, B".to_owned(), Point::DiskSingles, Measure::DISK),
+                ("disk per 250 B event and node, excluding WAL, single writes, B".to_owned(), Point::DiskSingles, Measure::DISK),
                 ("server memory, 128 writers, MiB (PSS)".to_owned(), Point::Append128, Measure::MEMORY),
             ],
         },
@@ -322,7 +360,7 @@ mod tests {
     #[test]
     fn markdown_tables_are_well_formed() {
         let page = figures_markdown(&report(), "cairn");
-        assert!(page.contains("| append, 1 writer, 256 B | 750 | 300 (3.50x) |"), "{page}");
+        assert!(page.contains("| append, 1 writer, 250 B | 750 | 300 (3.50x) |"), "{page}");
         assert!(page.contains("|  | Cairn | Other |\n|---|---:|---:|\n"), "{page}");
         assert!(page.contains("A <processor>") || page.contains("A &lt;processor>"));
         let columns: Vec<_> = page.lines().filter(|line| line.starts_with('|')).map(|line| line.matches('|').count()).collect();
@@ -332,11 +370,11 @@ mod tests {
     #[test]
     fn headline_points_come_first() {
         let mut report = report();
-        report.points[1].point = Point::Actors1m;
+        report.points[1].point = Point::StoreAppend;
         report.points[1].contenders[0].rounds[0].as_mut().expect("a sample").disk_bytes_per_event = Some(6_000.0);
         let page = figures_markdown(&report, "cairn");
         let first = page.split("### ").nth(1).expect("a section");
-        assert!(first.starts_with("Appends over 1,000,000 journals"), "{page}");
+        assert!(first.starts_with("Appends to 1,000,000 journals"), "{page}");
         assert!(first.contains("| B written per event | 6,000 | - |"), "{page}");
     }
 
@@ -347,7 +385,7 @@ mod tests {
         let sample = report.points[0].contenders[1].rounds[0].as_mut().expect("a sample");
         sample.writes.as_mut().expect("a write flow").retried = 3;
         let text = figures_text(&report, "cairn");
-        assert!(text.contains("other, append, 1 writer, 256 B: 3 write(s) failed"), "{text}");
+        assert!(text.contains("other, append, 1 writer, 250 B: 3 write(s) failed"), "{text}");
     }
 
     #[test]
@@ -356,6 +394,6 @@ mod tests {
         report.points[0].contenders[1].failed = Some("no answer".to_owned());
         report.points[0].contenders[1].rounds = vec![None, None];
         let text = figures_text(&report, "cairn");
-        assert!(text.contains("other, append, 1 writer, 256 B: no answer") && text.contains("failed"), "{text}");
+        assert!(text.contains("other, append, 1 writer, 250 B: no answer") && text.contains("failed"), "{text}");
     }
 }

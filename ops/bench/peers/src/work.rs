@@ -5,17 +5,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use bytes::Bytes;
 use cairn_bench::{Counts, Meter, finish, journal_name};
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::contender::{System, Tail, Writer};
+use crate::contender::{System, Writer};
 use crate::failover::Record;
+use crate::payload::Content;
 use crate::plan::{Append, Point, Sizes};
-use crate::shape::Shape;
 
 /// Concurrency for creating writers and filling journals.
 const JOURNALS_IN_FLIGHT: usize = 16;
@@ -25,8 +24,6 @@ const READERS: usize = 16;
 const FILL_BATCH: usize = 100;
 /// Events per journal when writes are interleaved.
 const INTERLEAVED_EVENTS: usize = 20;
-/// Payload size of prefilled events, in bytes.
-pub(crate) const FILL_BYTES: usize = 256;
 /// How long the outcome of an append may stay unknown before the run fails.
 const OUTCOME_DEADLINE: Duration = Duration::from_secs(60);
 /// Delay between attempts. Short compared with a leader election.
@@ -39,37 +36,37 @@ const FAILOVER_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 /// A writer that retries until the outcome is known.
 pub(crate) struct RetryingWriter {
     writer: Box<dyn Writer>,
+    /// Seeds the payloads.
+    journal: String,
     highest: u64,
 }
 
 impl RetryingWriter {
     async fn new(system: &Arc<dyn System>, journal: &str, attempt_timeout: Duration) -> Result<Self> {
         let writer = system.writer(journal, attempt_timeout).await.with_context(|| format!("open journal {journal}"))?;
-        Ok(Self { writer, highest: 0 })
+        Ok(Self { writer, journal: journal.to_owned(), highest: 0 })
     }
 
     /// A writer for [`RetryingWriter::store_in`].
-    pub async fn roaming(system: &Arc<dyn System>, shape: Shape) -> Result<Self> {
-        let writer = match shape {
-            Shape::Bare => system.roaming_writer(ATTEMPT_TIMEOUT).await,
-            Shape::Real => system.real_event_writer(ATTEMPT_TIMEOUT).await,
-        };
-        Ok(Self { writer: writer.context("create a writer")?, highest: 0 })
+    pub async fn roaming(system: &Arc<dyn System>) -> Result<Self> {
+        let writer = system.roaming_writer(ATTEMPT_TIMEOUT).await.context("create a writer")?;
+        Ok(Self { writer, journal: String::new(), highest: 0 })
     }
 
-    /// Stores one event after `tail`, and returns the journal's new tail.
-    pub async fn store_in(&mut self, journal: String, tail: Tail, payload: &Bytes, meter: Option<&Meter>) -> Result<Tail> {
-        self.writer.switch_to(journal, tail)?;
-        self.highest = tail.highest;
-        self.store(payload, 1, meter).await?;
-        Ok(Tail { highest: self.highest, position: self.writer.position() })
+    /// Stores one JSON event after the event `highest`.
+    pub async fn store_in(&mut self, journal: String, highest: u64, meter: Option<&Meter>) -> Result<()> {
+        self.journal.clone_from(&journal);
+        self.highest = highest;
+        self.writer.switch_to(journal, highest)?;
+        self.store(Content::Json, 1, meter).await
     }
 
     /// Stores events, retrying as needed. Retries are safe because every system rejects a sequence number that is taken. `meter`
     /// counts them.
-    async fn store(&mut self, payload: &Bytes, events: usize, meter: Option<&Meter>) -> Result<()> {
+    async fn store(&mut self, content: Content, events: usize, meter: Option<&Meter>) -> Result<()> {
         let wanted = self.highest + events as u64;
-        let Err(mut error) = self.writer.append(payload, events).await else {
+        let payloads: Vec<_> = (self.highest + 1..=wanted).map(|number| content.payload(&self.journal, number)).collect();
+        let Err(mut error) = self.writer.append(&payloads).await else {
             self.highest = wanted;
             return Ok(());
         };
@@ -80,7 +77,7 @@ impl RetryingWriter {
         while Instant::now() < end {
             tokio::time::sleep(RETRY_PAUSE).await;
             // Retry, which succeeds as soon as there is a leader. A rejection may mean that the first attempt was stored.
-            if self.writer.append(payload, events).await.is_ok() {
+            if self.writer.append(&payloads).await.is_ok() {
                 self.highest = wanted;
                 return Ok(());
             }
@@ -144,12 +141,12 @@ impl Appenders {
     }
 
     async fn append_until(self, is_done: Arc<AtomicBool>, append: Append, meter: &Meter) -> Result<()> {
-        each(self.0, append, meter, |_, mut writer, payload, meter| {
+        each(self.0, meter, |_, mut writer, meter| {
             let is_done = Arc::clone(&is_done);
             async move {
                 while !meter.is_over() && !is_done.load(Ordering::Relaxed) {
                     let started = Instant::now();
-                    writer.store(&payload, append.batch, Some(&meter)).await?;
+                    writer.store(append.content, append.batch, Some(&meter)).await?;
                     meter.done(started, append.batch as u64);
                 }
                 Ok(())
@@ -163,10 +160,10 @@ impl Appenders {
     pub async fn append_steadily(self, append: Append, writes_per_second: u32, meter: &Meter) -> Result<()> {
         let (begin, writers) = (Instant::now(), self.0.len());
         let due_of = move |iteration: usize| begin + Duration::from_secs_f64(iteration as f64 / f64::from(writes_per_second));
-        each(self.0, append, meter, |ordinal, mut writer, payload, meter| async move {
+        each(self.0, meter, |ordinal, mut writer, meter| async move {
             for due in (ordinal..).step_by(writers).map(due_of).take_while(|due| *due < meter.end()) {
                 tokio::time::sleep_until(due).await;
-                writer.store(&payload, append.batch, Some(&meter)).await?;
+                writer.store(append.content, append.batch, Some(&meter)).await?;
                 meter.done_since_due(due, append.batch as u64);
             }
             Ok(())
@@ -178,15 +175,13 @@ impl Appenders {
 /// Runs one task per writer, passing it the writer's index.
 async fn each<Task>(
     writers: Vec<RetryingWriter>,
-    append: Append,
     meter: &Meter,
-    task: impl Fn(usize, RetryingWriter, Bytes, Meter) -> Task,
+    task: impl Fn(usize, RetryingWriter, Meter) -> Task,
 ) -> Result<()>
 where
     Task: Future<Output = Result<()>> + Send + 'static,
 {
-    let payload = cairn_bench::payload(append.payload_bytes);
-    let tasks = writers.into_iter().enumerate().map(|(ordinal, writer)| task(ordinal, writer, payload.clone(), meter.clone()));
+    let tasks = writers.into_iter().enumerate().map(|(ordinal, writer)| task(ordinal, writer, meter.clone()));
     finish(tasks.collect()).await
 }
 
@@ -199,10 +194,9 @@ pub(crate) async fn append_events(system: &Arc<dyn System>, prefix: &str, events
 /// Writes at least `events` single events, interleaved over many journals. Returns the number written.
 pub(crate) async fn append_interleaved(system: &Arc<dyn System>, prefix: &str, events: usize) -> Result<u64> {
     let mut writers = writers(system, prefix, events.div_ceil(INTERLEAVED_EVENTS), ATTEMPT_TIMEOUT).await?;
-    let payload = cairn_bench::payload(FILL_BYTES);
     for _ in 0..INTERLEAVED_EVENTS {
         let all_writers = futures::stream::iter(writers.iter_mut().map(Ok));
-        all_writers.try_for_each_concurrent(Point::background().writers, |writer| writer.store(&payload, 1, None)).await?;
+        all_writers.try_for_each_concurrent(Point::background().writers, |writer| writer.store(Content::Json, 1, None)).await?;
     }
     Ok((writers.len() * INTERLEAVED_EVENTS) as u64)
 }
@@ -320,12 +314,7 @@ pub(crate) async fn read_all(reading: impl Future<Output = Result<u64>>, journal
 }
 
 /// Like [`read_all`], and records the latency.
-pub(crate) async fn time_reading(
-    reading: impl Future<Output = Result<u64>>,
-    journal: &str,
-    events: usize,
-    meter: &Meter,
-) -> Result<()> {
+async fn time_reading(reading: impl Future<Output = Result<u64>>, journal: &str, events: usize, meter: &Meter) -> Result<()> {
     let started = Instant::now();
     read_all(reading, journal, events).await?;
     meter.done(started, events as u64);
@@ -357,25 +346,21 @@ pub(crate) async fn read_highest(system: &Arc<dyn System>, prefix: &str, clients
 }
 
 async fn fill(system: &Arc<dyn System>, journals: Vec<(String, usize)>) -> Result<()> {
-    fill_as(system, journals, Append { writers: JOURNALS_IN_FLIGHT, payload_bytes: FILL_BYTES, batch: FILL_BATCH }).await
+    fill_as(system, journals, Append { writers: JOURNALS_IN_FLIGHT, content: Content::Json, batch: FILL_BATCH }).await
 }
 
 /// Fills each journal with its given number of events, `append.writers` journals at a time.
 async fn fill_as(system: &Arc<dyn System>, journals: Vec<(String, usize)>, append: Append) -> Result<()> {
-    let payload = cairn_bench::payload(append.payload_bytes);
     let journals = futures::stream::iter(journals.into_iter().map(Ok));
-    let filled = journals.try_for_each_concurrent(append.writers, |(journal, events)| {
-        let payload = payload.clone();
-        async move {
-            let mut writer = RetryingWriter::new(system, &journal, ATTEMPT_TIMEOUT).await?;
-            let mut left = events;
-            while left > 0 {
-                let batch = left.min(append.batch);
-                left -= batch;
-                writer.store(&payload, batch, None).await?;
-            }
-            Ok(())
+    let filled = journals.try_for_each_concurrent(append.writers, |(journal, events)| async move {
+        let mut writer = RetryingWriter::new(system, &journal, ATTEMPT_TIMEOUT).await?;
+        let mut left = events;
+        while left > 0 {
+            let batch = left.min(append.batch);
+            left -= batch;
+            writer.store(append.content, batch, None).await?;
         }
+        Ok(())
     });
     filled.await
 }
@@ -383,17 +368,16 @@ async fn fill_as(system: &Arc<dyn System>, journals: Vec<(String, usize)>, appen
 /// Kills the leader after `before` under load, and keeps writing for `after` past the end of the longest wait.
 pub(crate) async fn run_failover(system: &Arc<dyn System>, prefix: &str, before: Duration, after: Duration) -> Result<Record> {
     let append = Point::background();
-    let payload = cairn_bench::payload(append.payload_bytes);
     let writers = writers(system, prefix, append.writers, FAILOVER_ATTEMPT_TIMEOUT).await?;
     let begin = Instant::now();
     let record = Record::begin_at(begin);
     let mut tasks = JoinSet::new();
     for mut writer in writers {
-        let (payload, record) = (payload.clone(), record.clone());
+        let record = record.clone();
         tasks.spawn(async move {
             let mut last = Instant::now();
             while record.recovered_at().is_none_or(|back| last <= back + after) {
-                writer.store(&payload, append.batch, None).await?;
+                writer.store(append.content, append.batch, None).await?;
                 let now = Instant::now();
                 record.acknowledged(last, now);
                 last = now;
@@ -412,6 +396,8 @@ pub(crate) async fn run_failover(system: &Arc<dyn System>, prefix: &str, before:
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
     use crate::contender::IdempotentBatches;
 
@@ -421,7 +407,7 @@ mod tests {
 
     #[async_trait::async_trait]
     impl Writer for SlowWriter {
-        async fn append(&mut self, _: &Bytes, _: usize) -> Result<()> {
+        async fn append(&mut self, _: &[Bytes]) -> Result<()> {
             tokio::time::sleep(2 * SECOND).await;
             Ok(())
         }
@@ -429,7 +415,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn write_in_flight_at_the_end_counts_only_toward_latency() {
-        let appenders = Appenders(vec![RetryingWriter { writer: Box::new(SlowWriter), highest: 0 }]);
+        let appenders = Appenders(vec![RetryingWriter { writer: Box::new(SlowWriter), journal: String::new(), highest: 0 }]);
         let meter = Meter::start(Duration::ZERO, 60 * SECOND);
         let work = async {
             tokio::time::sleep(3 * SECOND).await;
@@ -489,9 +475,9 @@ mod tests {
 
     #[async_trait::async_trait]
     impl Writer for LosesFirstAttempt {
-        async fn append(&mut self, _: &Bytes, events: usize) -> Result<()> {
+        async fn append(&mut self, payloads: &[Bytes]) -> Result<()> {
             let first = self.is_first_stored.take();
-            self.stored += if first == Some(false) { 0 } else { events as u64 };
+            self.stored += if first == Some(false) { 0 } else { payloads.len() as u64 };
             first.map_or(Ok(()), |_| bail!("no answer"))
         }
 
@@ -504,9 +490,10 @@ mod tests {
     async fn unacknowledged_batch_is_stored_exactly_once() {
         for is_stored in [true, false] {
             let writer = LosesFirstAttempt { is_first_stored: Some(is_stored), stored: 0 };
-            let mut retrying = RetryingWriter { writer: Box::new(IdempotentBatches::new(writer)), highest: 0 };
+            let mut retrying =
+                RetryingWriter { writer: Box::new(IdempotentBatches::new(writer)), journal: String::new(), highest: 0 };
             let meter = Meter::start(SECOND, SECOND);
-            retrying.store(&Bytes::new(), 100, Some(&meter)).await.expect("the outcome is resolved");
+            retrying.store(Content::Json, 100, Some(&meter)).await.expect("the outcome is resolved");
             assert_eq!(meter.counts().retried, 1);
             assert_eq!(retrying.writer.resume().await.expect("resume"), 100);
         }

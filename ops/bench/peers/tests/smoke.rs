@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cairn_bench_peers::systems::{SystemName, baseline_with, cairn_with};
 use cairn_bench_peers::{
-    Contender, Measure, Observer, Plan, Point, RealDisk, Report, Sample, Sizes, figures_markdown, pairs_text, run,
+    Contender, Content, Measure, Observer, Plan, Point, RealDisk, Report, Sample, Sizes, figures_markdown, pairs_text, run,
 };
 use clap::ValueEnum;
 use rustix::process::{Pid, Signal, kill_process};
@@ -22,7 +22,8 @@ const SIZES: Sizes = Sizes {
     restart_events: 320,
     backlog_events: 320,
     idle_seconds: 0.3,
-    scattered_journals: 300,
+    store_journals: 300,
+    store_events_per_second: 1_000,
     steady_events_per_second: 200,
     steady_seconds: 0.5,
     grown_events: 320,
@@ -121,7 +122,7 @@ async fn check(name: SystemName) {
         if let (Some(seconds), Some(writes)) = (sample.storm_seconds, &sample.writes) {
             assert_eq!(writes.events_per_second, writes.events as f64 / seconds, "only what is written during the storm counts");
         }
-        if point.point == Point::DiskSingles {
+        if matches!(point.point, Point::DiskSingles | Point::StoreDisk) {
             let bytes = sample.disk_bytes_per_event.expect("measured");
             assert!((0.0..1_000_000.0).contains(&bytes), "{bytes} B an event");
         }
@@ -129,20 +130,12 @@ async fn check(name: SystemName) {
             let percent = sample.idle_percent.expect("measured");
             assert!((0.0..1_000.0).contains(&percent), "{percent} % of a processor");
         }
-        if point.point == Point::ActorsRecovery {
-            let reads = sample.reads.as_ref().expect("measured");
-            assert_eq!((reads.operations, reads.events), (30, 300), "every actor is recovered once");
-        }
-        if point.point == Point::RecoveryAtScale {
+        if point.point == Point::StoreRecovery {
             for reads in [&sample.cold_reads, &sample.reads] {
-                assert_eq!(
-                    reads.as_ref().map(|reads| (reads.operations, reads.events)),
-                    Some((30, 60)),
-                    "a hundredth is recovered"
-                );
+                assert_eq!(reads.as_ref().map(|reads| (reads.operations, reads.events)), Some((300, 1_200)));
             }
         }
-        if point.point == Point::Restart || (point.point, name) == (Point::Actors100k, SystemName::Cairn) {
+        if point.point == Point::Restart {
             assert!(sample.restart_seconds.is_some_and(|seconds| seconds > 0.0), "{sample:?}");
         }
         if point.point == Point::Steady {
@@ -152,7 +145,8 @@ async fn check(name: SystemName) {
         if point.point == Point::CatchUp {
             assert_eq!(sample.reads.as_ref().map(|reads| reads.events), Some(320));
         }
-        let has_baseline = matches!(point.point, Point::Growth | Point::Replace | Point::Consumed | Point::Watched);
+        let has_baseline = matches!(point.point, Point::Growth | Point::Replace | Point::Consumed | Point::Watched)
+            || matches!(point.point, Point::StoreGroup | Point::DeletedGroup | Point::StoreGroupBusy | Point::Append10m);
         assert_eq!(sample.baseline.is_some(), has_baseline, "{}", point.point);
         if point.point == Point::Replace {
             assert!(sample.filled_bytes_per_second.is_some_and(|bytes| bytes > 0.0), "{sample:?}");
@@ -194,12 +188,12 @@ async fn two_configurations_are_compared_in_pairs() {
         return println!("Cairn: skipped, {reason}");
     }
     let (warm_up, duration) = (Duration::from_millis(50), Duration::from_secs(2));
-    let plan = Plan { points: vec![Point::Actors100k], rounds: 1, warm_up, duration, quiet_period: warm_up, sizes: SIZES };
+    let plan = Plan { points: vec![Point::StoreAppend], rounds: 1, warm_up, duration, quiet_period: warm_up, sizes: SIZES };
     let report = run(&contenders, &plan, dir().path(), &TestObserver::default()).await.expect("create the data directories");
     for samples in &report.points[0].contenders {
         assert_eq!(samples.failed, None);
         let written = samples.rounds[0].as_ref().and_then(|sample| Measure::WRITTEN.of(sample));
-        assert!(written.is_some_and(|bytes| bytes > 256.0), "{written:?} B written for an event of 256 B");
+        assert!(written.is_some_and(|bytes| bytes > 250.0), "{written:?} B written for an event of 250 B");
     }
     let text = pairs_text(&report).expect("there is a baseline");
     assert!(text.contains("B written per event") && text.contains("median ratio"), "{text}");
@@ -277,18 +271,19 @@ async fn every_system_rejects_a_stale_writer() {
         }
         let data = tempfile::tempdir_in(dir.path()).expect("a folder");
         let system = contender.start(data.path()).await.expect("start the cluster");
-        let (payload, attempt_timeout) = (cairn_bench::payload(100), Duration::from_secs(30));
+        let (payloads, attempt_timeout) =
+            ([1, 2].map(|number| Content::Json.payload("account", number)), Duration::from_secs(30));
         let mut stale = system.writer("account", attempt_timeout).await.expect("a writer");
-        stale.append(&payload, 2).await.expect("the only writer appends");
+        stale.append(&payloads).await.expect("the only writer appends");
         let mut fresh = system.writer("account", attempt_timeout).await.expect("another writer");
         assert_eq!(fresh.resume().await.expect("resume"), 2, "{name:?}");
-        fresh.append(&payload, 1).await.expect("the new writer appends");
-        assert!(stale.append(&payload, 1).await.is_err(), "{name:?}: the stale writer is rejected");
+        fresh.append(&payloads[..1]).await.expect("the new writer appends");
+        assert!(stale.append(&payloads[..1]).await.is_err(), "{name:?}: the stale writer is rejected");
         assert_eq!(system.highest("account").await.expect("read the highest number"), 3, "{name:?}");
         assert_eq!(system.replay("account").await.expect("replay"), 3, "{name:?}");
         assert_eq!(system.recover("account").await.expect("recover"), 3, "{name:?}");
         if matches!(name, SystemName::Cairn) {
-            assert!(fresh.append(&payload, 1).await.is_err(), "recovery claims the journal");
+            assert!(fresh.append(&payloads[..1]).await.is_err(), "recovery claims the journal");
         }
         system.stop().await;
     }

@@ -14,19 +14,21 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cairn_bench::free_ports;
-use cairn_client::v1::StatusResponse;
+use cairn_client::v1::{StatsRequest, StatusResponse};
 use cairn_client::{
-    Consumer, GroupStart, JournalWriter, NewEvent, NewGroup, NodeId, PersistenceId, SequenceNumber, ShardId, Write,
+    Consumer, Deletion, GroupStart, JournalWriter, NewEvent, NewGroup, NewSnapshot, NodeId, Payload, PersistenceId,
+    SequenceNumber, ShardId, Write,
 };
+use futures::{Stream, TryStreamExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::contender::{Contender, GroupMember, Skipped, System, Tail, Writer};
+use crate::contender::{Contender, GroupMember, Recovered, Selection, Skipped, System, Writer};
 use crate::plan::Point;
 use crate::process::{POLL_INTERVAL, Server, check_all_running, restart_all, stop_all, until_ready, version_of};
-use crate::shape::{self, Shape};
+use crate::shape;
 
 /// Environment variables with this prefix would override the nodes' settings.
 const VARIABLE_PREFIX: &str = "CAIRN_";
@@ -203,10 +205,6 @@ impl Cluster {
         self.client.as_ref().context("the cluster is not ready yet")
     }
 
-    fn unclaimed(&self, shape: Shape) -> Result<Box<dyn Writer>> {
-        Ok(Box::new(Unclaimed { client: self.client()?.clone(), shape, journal: String::new(), highest: 0 }))
-    }
-
     /// Waits until the server at this index is ready.
     async fn until_serving(&self, index: usize) -> Result<()> {
         let (client, server, address) = (self.client()?, &self.servers[index], self.addresses[index].as_str());
@@ -227,9 +225,9 @@ impl Cluster {
     }
 }
 
-async fn count(mut events: cairn_client::Replay) -> Result<u64> {
-    let mut count = 0;
-    while events.next().await?.is_some() {
+async fn count<T>(events: impl Stream<Item = Result<T, cairn_client::Error>>) -> Result<u64> {
+    let (mut events, mut count) = (std::pin::pin!(events), 0);
+    while events.try_next().await?.is_some() {
         count += 1;
     }
     Ok(count)
@@ -254,11 +252,7 @@ impl System for Cluster {
     }
 
     async fn roaming_writer(&self, _: Duration) -> Result<Box<dyn Writer>> {
-        self.unclaimed(Shape::Bare)
-    }
-
-    async fn real_event_writer(&self, _: Duration) -> Result<Box<dyn Writer>> {
-        self.unclaimed(Shape::Real)
+        Ok(Box::new(Unclaimed { client: self.client()?.clone(), journal: String::new(), highest: 0 }))
     }
 
     async fn replay(&self, journal: &str) -> Result<u64> {
@@ -268,6 +262,41 @@ impl System for Cluster {
     /// Skips the snapshot lookup, as the other systems do.
     async fn recover(&self, journal: &str) -> Result<u64> {
         count(self.client()?.journal(journal)?.recover().without_snapshot().start().await?.events).await
+    }
+
+    async fn recover_from_snapshot(&self, journal: &str) -> Result<Recovered> {
+        let recovered = self.client()?.journal(journal)?.recover().without_claim().start().await?;
+        let snapshot_at = recovered.snapshot.map_or(0, |snapshot| snapshot.info.sequence_number.0);
+        Ok(Recovered { snapshot_at, events: count(recovered.events).await? })
+    }
+
+    async fn scan(&self, selection: Selection<'_>) -> Result<u64> {
+        let request = self.client()?.subscribe().current();
+        let request = match selection {
+            Selection::All => request,
+            Selection::Tag(tag) => request.tag(tag),
+            Selection::Slices { prefix, first, last } => request.prefix(prefix).slices(first, last),
+        };
+        count(request.start()).await
+    }
+
+    async fn stats(&self) -> Result<u64> {
+        let stats = self.client()?.maintenance().stats(StatsRequest::default(), drop).await?;
+        Ok(stats.total.context("the statistics have no total")?.events)
+    }
+
+    async fn delete_under_snapshots(&self, snapshots: &[(String, Bytes)], to: u64) -> Result<()> {
+        let mut deletions = JoinSet::new();
+        for (journal, state) in snapshots {
+            let (journal, sequence_number) = (self.client()?.journal(journal)?, SequenceNumber(to));
+            let payload = serialized(shape::SNAPSHOT_MANIFEST, state);
+            deletions.spawn(async move {
+                journal.save_snapshot(NewSnapshot { sequence_number, payload, ..NewSnapshot::default() }).await?;
+                journal.delete_to(sequence_number, Deletion::Permanent).await?;
+                Ok(())
+            });
+        }
+        cairn_bench::finish(deletions).await
     }
 
     async fn highest(&self, journal: &str) -> Result<u64> {
@@ -383,10 +412,13 @@ async fn ready_status(client: &cairn_client::Cairn, address: &str) -> Result<Sta
     Ok(status)
 }
 
+fn serialized(manifest: &str, bytes: &Bytes) -> Payload {
+    Payload { serializer_id: shape::SERIALIZER_ID, manifest: manifest.to_owned(), bytes: bytes.clone() }
+}
+
 /// Sends each write with its own sequence number and a writer id per journal.
 struct Unclaimed {
     client: cairn_client::Cairn,
-    shape: Shape,
     journal: String,
     highest: u64,
 }
@@ -394,27 +426,25 @@ struct Unclaimed {
 impl Unclaimed {
     fn event(&self, payload: &Bytes) -> NewEvent {
         let mut event = NewEvent::from(payload.clone());
-        if self.shape == Shape::Real {
-            (event.payload.serializer_id, event.payload.manifest) = (shape::SERIALIZER_ID, shape::MANIFEST.to_owned());
-            event.tags.push(shape::tag_of(&self.journal));
-        }
+        event.payload = serialized(shape::manifest_of(&self.journal), payload);
+        event.tags.push(shape::tag_of(&self.journal));
         event
     }
 }
 
 #[async_trait]
 impl Writer for Unclaimed {
-    async fn append(&mut self, payload: &Bytes, events: usize) -> Result<()> {
-        let numbers = (self.highest + 1..=self.highest + events as u64).map(SequenceNumber);
+    async fn append(&mut self, payloads: &[Bytes]) -> Result<()> {
+        let numbers = (self.highest + 1..).map(SequenceNumber);
         let write = Write {
             persistence_id: PersistenceId::new(&self.journal)?,
             writer: shape::uuid_of(&self.journal).into(),
             epoch: None,
             after: None,
-            atomic_writes: vec![numbers.map(|number| self.event(payload).numbered(number)).collect()],
+            atomic_writes: vec![numbers.zip(payloads).map(|(number, payload)| self.event(payload).numbered(number)).collect()],
         };
         self.client.write(&write).await?.all_stored().map_err(|refusal| anyhow!("the write was rejected: {refusal:?}"))?;
-        self.highest += events as u64;
+        self.highest += payloads.len() as u64;
         Ok(())
     }
 
@@ -423,8 +453,8 @@ impl Writer for Unclaimed {
         Ok(self.highest)
     }
 
-    fn switch_to(&mut self, journal: String, tail: Tail) -> Result<()> {
-        (self.journal, self.highest) = (journal, tail.highest);
+    fn switch_to(&mut self, journal: String, highest: u64) -> Result<()> {
+        (self.journal, self.highest) = (journal, highest);
         Ok(())
     }
 }
@@ -433,11 +463,11 @@ struct Claimed(JournalWriter);
 
 #[async_trait]
 impl Writer for Claimed {
-    async fn append(&mut self, payload: &Bytes, events: usize) -> Result<()> {
-        if events == 1 {
+    async fn append(&mut self, payloads: &[Bytes]) -> Result<()> {
+        if let [payload] = payloads {
             self.0.append(payload.clone()).await?;
         } else {
-            self.0.append_all((0..events).map(|_| NewEvent::from(payload.clone()))).await?;
+            self.0.append_all(payloads.iter().cloned().map(NewEvent::from)).await?;
         }
         Ok(())
     }

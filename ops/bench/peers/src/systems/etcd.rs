@@ -17,8 +17,8 @@ use bytes::Bytes;
 use cairn_bench::free_ports;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::contender::{Contender, Skipped, System, Tail, Writer};
-use crate::process::{Server, find_program, restart_all, stop_all, until_ready, until_restarted, version_of};
+use crate::contender::{Contender, Skipped, System, Writer};
+use crate::process::{Server, find_program, stop_all, until_ready, version_of};
 
 /// Generated from etcd's schema.
 #[allow(missing_docs, unused_qualifications, clippy::all, reason = "generated")]
@@ -98,7 +98,7 @@ impl Contender for Etcd {
         members.rotate_left(leader);
         servers.rotate_left(leader);
         data_dirs.rotate_left(leader);
-        Ok(Arc::new(Cluster { servers, data_dirs, members, next: AtomicUsize::new(0), reader: AtomicUsize::new(0) }))
+        Ok(Arc::new(Cluster { servers, data_dirs, members, next: AtomicUsize::new(0) }))
     }
 }
 
@@ -124,8 +124,6 @@ struct Cluster {
     /// Connections per member, starting with the leader.
     members: Vec<Vec<Channel>>,
     next: AtomicUsize,
-    /// Index of the member that serves reads: the leader since the last start.
-    reader: AtomicUsize,
 }
 
 impl Cluster {
@@ -136,7 +134,7 @@ impl Cluster {
     }
 
     fn client(&self) -> KvClient<Channel> {
-        client(self.connections().swap_remove(self.reader.load(Ordering::Relaxed)))
+        client(self.connections().swap_remove(0))
     }
 }
 
@@ -224,15 +222,6 @@ impl System for Cluster {
         Ok(())
     }
 
-    async fn restart_all(&self) -> Result<()> {
-        restart_all(&self.servers).await?;
-        self.reader.store(until_restarted(&self.servers, || leader(&self.members)).await?, Ordering::Relaxed);
-        for _ in 0..CONNECTIONS {
-            until_restarted(&self.servers, || self.highest("unused")).await?;
-        }
-        Ok(())
-    }
-
     async fn kill_leader(&self) -> Result<()> {
         self.servers[leader(&self.members).await?].kill().await
     }
@@ -254,9 +243,8 @@ struct Appender {
 
 #[async_trait]
 impl Writer for Appender {
-    async fn append(&mut self, payload: &Bytes, events: usize) -> Result<()> {
-        let events = events as u64;
-        let put = |number| {
+    async fn append(&mut self, payloads: &[Bytes]) -> Result<()> {
+        let put = |(number, payload): (u64, &Bytes)| {
             let put = api::PutRequest { key: key(&self.journal, number), value: payload.clone() };
             api::RequestOp { request: Some(api::request_op::Request::RequestPut(put)) }
         };
@@ -266,7 +254,7 @@ impl Writer for Appender {
             key: key(&self.journal, self.highest + 1),
             target_union: Some(api::compare::TargetUnion::Version(0)),
         };
-        let success = (self.highest + 1..=self.highest + events).map(put).collect();
+        let success = (self.highest + 1..).zip(payloads).map(put).collect();
         let transaction = api::TxnRequest { compare: vec![not_there], success };
         let attempt = tokio::time::timeout(self.attempt_timeout, self.clients[self.member].txn(transaction)).await;
         let response = match attempt.context("timed out").and_then(|response| Ok(response?)) {
@@ -279,7 +267,7 @@ impl Writer for Appender {
         if !response.succeeded {
             bail!("another writer has written event {} of {}", self.highest + 1, self.journal);
         }
-        self.highest += events;
+        self.highest += payloads.len() as u64;
         Ok(())
     }
 
@@ -287,10 +275,5 @@ impl Writer for Appender {
         let found = highest(&mut self.clients[self.member], &self.journal);
         self.highest = tokio::time::timeout(self.attempt_timeout, found).await.context("timed out")??;
         Ok(self.highest)
-    }
-
-    fn switch_to(&mut self, journal: String, tail: Tail) -> Result<()> {
-        (self.journal, self.highest) = (journal, tail.highest);
-        Ok(())
     }
 }

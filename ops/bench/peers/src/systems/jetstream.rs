@@ -30,7 +30,7 @@ use cairn_bench::free_ports;
 use futures::{StreamExt, TryStreamExt};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
-use crate::contender::{Contender, GroupMember, IdempotentBatches, NOT_MEASURED, Skipped, System, Tail, Writer};
+use crate::contender::{Contender, GroupMember, IdempotentBatches, NOT_MEASURED, Skipped, System, Writer};
 use crate::plan::Point;
 use crate::process::{Server, find_program, restart_all, stop_all, until_ready, until_restarted, version_of};
 
@@ -122,7 +122,7 @@ impl Contender for Jetstream {
         match point {
             _ if point.is_cairn_only() || point.is_for_closest_peer() => Some(NOT_MEASURED),
             _ if self.sync == Sync::Periodic || point.append().is_some() => None,
-            Point::Mixed | Point::Storm | Point::Failover | Point::Actors100k | Point::Actors1m => None,
+            Point::Mixed | Point::Storm | Point::Failover => None,
             _ => Some("as unsynced"),
         }
     }
@@ -317,6 +317,11 @@ impl System for Cluster {
         Ok(())
     }
 
+    async fn delete_group(&self) -> Result<()> {
+        self.stream.delete_consumer(GROUP).await?;
+        Ok(())
+    }
+
     async fn group_member(&self) -> Result<Box<dyn GroupMember>> {
         let consumer: PullConsumer = self.context().get_consumer_from_stream(GROUP, STREAM).await?;
         Ok(Box::new(consumer.stream().max_messages_per_batch(MEMBER_WINDOW).messages().await?))
@@ -382,24 +387,25 @@ struct Publisher {
 
 #[async_trait]
 impl Writer for Publisher {
-    async fn append(&mut self, payload: &Bytes, events: usize) -> Result<()> {
-        let message = |number: u64| {
+    async fn append(&mut self, payloads: &[Bytes]) -> Result<()> {
+        let (first, rest) = payloads.split_first().context("no events")?;
+        let message = |number: u64, payload: &Bytes| {
             let mut numbered = BytesMut::with_capacity(NUMBER_BYTES + payload.len());
             numbered.put_u64_le(number);
             numbered.extend_from_slice(payload);
             PublishMessage::build().payload(numbered.freeze())
         };
-        let expecting = message(self.highest + 1).expected_last_subject_sequence(self.sequence);
+        let expecting = message(self.highest + 1, first).expected_last_subject_sequence(self.sequence);
         let published = async {
             let mut stored = vec![self.context.send_publish(self.subject.clone(), expecting).await?];
-            for number in self.highest + 2..=self.highest + events as u64 {
-                stored.push(self.context.send_publish(self.subject.clone(), message(number)).await?);
+            for (number, payload) in (self.highest + 2..).zip(rest) {
+                stored.push(self.context.send_publish(self.subject.clone(), message(number, payload)).await?);
             }
             let stored = futures::stream::iter(stored).then(IntoFuture::into_future).try_collect::<Vec<_>>().await?;
             Ok::<_, anyhow::Error>(stored.last().context("no events")?.sequence)
         };
         self.sequence = tokio::time::timeout(self.attempt_timeout, published).await.context("timed out")??;
-        self.highest += events as u64;
+        self.highest += payloads.len() as u64;
         Ok(())
     }
 
@@ -407,14 +413,5 @@ impl Writer for Publisher {
         let found = tokio::time::timeout(self.attempt_timeout, last(&self.stream, &self.subject)).await.context("timed out")?;
         (self.sequence, self.highest) = found?;
         Ok(self.highest)
-    }
-
-    fn switch_to(&mut self, journal: String, tail: Tail) -> Result<()> {
-        (self.subject, self.sequence, self.highest) = (subject(&journal), tail.position, tail.highest);
-        Ok(())
-    }
-
-    fn position(&self) -> u64 {
-        self.sequence
     }
 }

@@ -5,6 +5,7 @@
 //! behind a commit. There is no automatic failover.
 
 mod batcher;
+mod jdbc;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -24,11 +25,12 @@ use rustix::process::Signal;
 use tokio::sync::OnceCell;
 use tokio_postgres::{Client, Config, NoTls, Statement};
 
-use crate::contender::{Contender, NOT_MEASURED, Skipped, System, Tail, Writer};
+use crate::contender::{Contender, NOT_MEASURED, Recovered, Selection, Skipped, System, Writer};
 use crate::plan::Point;
-use crate::process::{Server, find_program, restart_all, run, stop_all, until_ready, until_restarted, version_of};
-use crate::shape::Shape;
-use batcher::Batcher;
+use crate::process::{
+    POLL_INTERVAL, Server, find_program, restart_all, run, stop_all, until_ready, until_restarted, until_within, version_of,
+};
+use batcher::{Batcher, Tables};
 
 /// Installation paths, as the parts before and after the major version.
 const INSTALL_DIRS: &[(&str, &str)] = &[("/usr/lib/postgresql", "bin"), ("/usr/local/pgsql", "bin")];
@@ -38,6 +40,8 @@ const USER: &str = "postgres";
 const CONNECTIONS: usize = 128;
 /// Pool size for replays.
 const REPLAY_CONNECTIONS: usize = 32;
+/// Executions of a prepared statement after which the server reuses its plan.
+const CUSTOM_PLANS: usize = 6;
 /// The server's `max_connections`.
 const CONNECTIONS_MAX: usize = 200;
 /// Number of 16 MiB WAL segments to preallocate. PostgreSQL recycles them after a checkpoint, and commits wait while it
@@ -45,26 +49,14 @@ const CONNECTIONS_MAX: usize = 200;
 const WAL_SEGMENTS: usize = 16;
 /// The most segments that are recycled: `min_wal_size`.
 const WAL_SEGMENTS_MAX: usize = 64;
-/// Small events per segment, at about 512 bytes of WAL each.
-const SEGMENT_EVENTS: usize = 32_768;
+/// Events of the large store per segment, at about 1 KiB of WAL each.
+const SEGMENT_EVENTS: usize = 16_384;
+/// Timeout for the standbys to replay what the primary has written.
+const REPLAY_DEADLINE: Duration = Duration::from_secs(600);
 
 const SCHEMA: &str = "CREATE TABLE event (
     persistence_id text NOT NULL, number bigint NOT NULL, payload bytea NOT NULL, PRIMARY KEY (persistence_id, number)
 )";
-/// The tables and indexes of pekko-persistence-jdbc 1.1. The view keeps the other statements working.
-const JDBC_SCHEMA: &str = "DROP TABLE event;
-CREATE TABLE event_journal (
-    ordering bigserial, persistence_id varchar(255) NOT NULL, sequence_number bigint NOT NULL, deleted boolean DEFAULT false NOT NULL,
-    writer varchar(255) NOT NULL, write_timestamp bigint, adapter_manifest varchar(255),
-    event_ser_id integer NOT NULL, event_ser_manifest varchar(255) NOT NULL, event_payload bytea NOT NULL,
-    meta_ser_id integer, meta_ser_manifest varchar(255), meta_payload bytea,
-    PRIMARY KEY (persistence_id, sequence_number)
-);
-CREATE UNIQUE INDEX ON event_journal (ordering);
-CREATE TABLE event_tag (
-    event_id bigint REFERENCES event_journal (ordering) ON DELETE CASCADE, tag varchar(256), PRIMARY KEY (event_id, tag)
-);
-CREATE VIEW event AS SELECT persistence_id, sequence_number AS number, event_payload AS payload FROM event_journal";
 const INSERT: &str = "INSERT INTO event (persistence_id, number, payload) VALUES ($1, $2, $3)";
 const INSERT_MANY: &str = "INSERT INTO event (persistence_id, number, payload)
     SELECT $1, $2 + place - 1, payload FROM unnest($3::bytea[]) WITH ORDINALITY AS new (payload, place)";
@@ -130,12 +122,9 @@ impl Contender for Postgresql {
         match point {
             Point::Failover => Some("no automatic failover"),
             _ if point.is_cairn_only() || point == Point::CatchUp => Some(NOT_MEASURED),
-            // The rows are the same, and writing them unbatched takes minutes.
-            Point::ActorsRecovery | Point::RecoveryAtScale => {
-                (self.statements == Statements::OnePerWrite).then_some("as batched")
-            }
-            Point::ActorsReal => (self.statements == Statements::OnePerWrite).then_some(NOT_MEASURED),
-            Point::Mixed | Point::Storm | Point::Actors100k | Point::Actors1m => None,
+            // The rows are the same, and writing them unbatched takes many minutes.
+            _ if point.is_for_closest_peer() => (self.statements == Statements::OnePerWrite).then_some(NOT_MEASURED),
+            Point::Mixed | Point::Storm => None,
             _ if self.statements == Statements::OnePerWrite => None,
             _ => point.append().is_none_or(|append| append.batch > 1).then_some("as PostgreSQL"),
         }
@@ -198,13 +187,15 @@ impl Contender for Postgresql {
         until_ready("two standbys are streaming", &all, async || check_standbys(&client).await).await?;
         client.batch_execute(SCHEMA).await.context("create the table")?;
         preallocate(&client, WAL_SEGMENTS).await?;
-        let (sessions, replays) =
-            (Arc::new(Pool::new(ports[0], CONNECTIONS)), Mutex::new(Arc::new(Pool::new(ports[0], REPLAY_CONNECTIONS))));
-        let batcher = match self.statements {
-            Statements::OnePerWrite => None,
-            Statements::Batched => Some(Batcher::start(ports[0], Shape::Bare).await?),
-        };
-        Ok(Arc::new(Cluster { servers, data_dirs, ports, sessions, replays, batcher, jdbc_batcher: OnceCell::new() }))
+        let connections = Mutex::new(Arc::new(Connections::new(ports[0])));
+        Ok(Arc::new(Cluster {
+            servers,
+            data_dirs,
+            ports,
+            statements: self.statements,
+            connections,
+            jdbc_tables: OnceCell::new(),
+        }))
     }
 }
 
@@ -281,6 +272,8 @@ struct Session {
     insert_many: Statement,
     replay: Statement,
     highest: Statement,
+    /// Prepared on first use, because its tables may not exist yet.
+    recover: OnceCell<Statement>,
 }
 
 impl Session {
@@ -292,7 +285,11 @@ impl Session {
             client.prepare(REPLAY).await?,
             client.prepare(HIGHEST).await?,
         ];
-        Ok(Self { client, insert, insert_many, replay, highest })
+        Ok(Self { client, insert, insert_many, replay, highest, recover: OnceCell::new() })
+    }
+
+    async fn recover(&self) -> Result<&Statement> {
+        Ok(self.recover.get_or_try_init(|| self.client.prepare(jdbc::RECOVER)).await?)
     }
 
     async fn highest(&self, journal: &str) -> Result<u64> {
@@ -319,15 +316,57 @@ impl Pool {
     }
 }
 
+/// The connections to the primary, which end when it restarts.
+struct Connections {
+    sessions: Arc<Pool>,
+    replays: Pool,
+    /// A cluster has either the plain table or the plugin's, so one batcher is enough.
+    batcher: OnceCell<Batcher>,
+}
+
+impl Connections {
+    fn new(port: u16) -> Self {
+        Self {
+            sessions: Arc::new(Pool::new(port, CONNECTIONS)),
+            replays: Pool::new(port, REPLAY_CONNECTIONS),
+            batcher: OnceCell::new(),
+        }
+    }
+
+    async fn batched(&self, tables: Tables) -> Result<Route> {
+        let batcher = self.batcher.get_or_try_init(|| Batcher::start(self.sessions.port, tables)).await?;
+        Ok(Route::Batched(batcher.clone(), self.sessions.clone()))
+    }
+}
+
 struct Cluster {
     servers: Vec<Server>,
     data_dirs: Vec<PathBuf>,
     ports: Vec<u16>,
-    sessions: Arc<Pool>,
+    statements: Statements,
     /// Replaced at each restart.
-    replays: Mutex<Arc<Pool>>,
-    batcher: Option<Batcher>,
-    jdbc_batcher: OnceCell<Batcher>,
+    connections: Mutex<Arc<Connections>>,
+    /// Set once the plugin's tables have replaced the plain one.
+    jdbc_tables: OnceCell<()>,
+}
+
+impl Cluster {
+    fn connections(&self) -> Arc<Connections> {
+        self.connections.lock().expect("not poisoned").clone()
+    }
+
+    /// Waits until both standbys have replayed the primary's WAL. One that lags would take CPU time from the next measurement.
+    async fn until_replayed(&self) -> Result<()> {
+        let (primary, servers) = (&connect(self.ports[0]).await?, Vec::from_iter(&self.servers));
+        let end: &String = &primary.query_one("SELECT pg_current_wal_flush_lsn()::text", &[]).await?.get(0);
+        let probe = move || async move {
+            let count = "SELECT count(*) FROM pg_stat_replication WHERE replay_lsn >= $1::text::pg_lsn";
+            let count: i64 = primary.query_one(count, &[end]).await?.get(0);
+            ensure!(count == 2, "{count} standbys have replayed up to {end}");
+            anyhow::Ok(())
+        };
+        until_within(REPLAY_DEADLINE, POLL_INTERVAL, "the standbys have caught up", &servers, probe).await
+    }
 }
 
 #[async_trait]
@@ -345,25 +384,22 @@ impl System for Cluster {
     }
 
     async fn writer(&self, journal: &str, attempt_timeout: Duration) -> Result<Box<dyn Writer>> {
-        let route = match &self.batcher {
-            Some(batcher) => Route::Batched(batcher.clone(), self.sessions.clone()),
-            None => Route::Own(self.sessions.session().await?),
+        let route = match self.statements {
+            Statements::Batched => self.connections().batched(Tables::Plain).await?,
+            Statements::OnePerWrite => Route::Own(self.connections().sessions.session().await?),
         };
         Ok(Box::new(Appender { journal: journal.to_owned(), route, highest: 0, attempt_timeout }))
     }
 
-    async fn real_event_writer(&self, attempt_timeout: Duration) -> Result<Box<dyn Writer>> {
-        let batcher = self.jdbc_batcher.get_or_try_init(|| async {
-            connect(self.ports[0]).await?.batch_execute(JDBC_SCHEMA).await.context("create the JDBC tables")?;
-            Batcher::start(self.ports[0], Shape::Real).await
-        });
-        let route = Route::Batched(batcher.await?.clone(), self.sessions.clone());
+    async fn roaming_writer(&self, attempt_timeout: Duration) -> Result<Box<dyn Writer>> {
+        let create = || async { connect(self.ports[0]).await?.batch_execute(jdbc::SCHEMA).await };
+        self.jdbc_tables.get_or_try_init(create).await.context("create the JDBC tables")?;
+        let route = self.connections().batched(Tables::Jdbc).await?;
         Ok(Box::new(Appender { journal: String::new(), route, highest: 0, attempt_timeout }))
     }
 
     async fn replay(&self, journal: &str) -> Result<u64> {
-        let replays = self.replays.lock().expect("not poisoned").clone();
-        let session = replays.session().await?;
+        let session = self.connections().replays.session().await?;
         let rows = session.client.query_raw(&session.replay, [journal]).await?;
         let mut rows = std::pin::pin!(rows);
         let mut count = 0;
@@ -374,12 +410,26 @@ impl System for Cluster {
         Ok(count)
     }
 
+    async fn recover_from_snapshot(&self, journal: &str) -> Result<Recovered> {
+        let session = self.connections().replays.session().await?;
+        jdbc::recover(&session.client, session.recover().await?, journal).await
+    }
+
+    async fn scan(&self, selection: Selection<'_>) -> Result<u64> {
+        jdbc::scan(self.ports[0], selection).await
+    }
+
+    async fn delete_under_snapshots(&self, snapshots: &[(String, Bytes)], to: u64) -> Result<()> {
+        jdbc::delete_under_snapshots(&self.connections().replays.session().await?.client, snapshots, to).await
+    }
+
     async fn highest(&self, journal: &str) -> Result<u64> {
-        self.sessions.session().await?.highest(journal).await
+        self.connections().sessions.session().await?.highest(journal).await
     }
 
     async fn run_maintenance(&self) -> Result<()> {
-        connect(self.ports[0]).await?.batch_execute("VACUUM ANALYZE event").await?;
+        connect(self.ports[0]).await?.batch_execute("VACUUM ANALYZE").await?;
+        self.until_replayed().await?;
         self.flush_and_reclaim().await
     }
 
@@ -404,11 +454,17 @@ impl System for Cluster {
     async fn restart_all(&self) -> Result<()> {
         restart_all(&self.servers).await?;
         until_restarted(&self.servers, || async { check_standbys(&connect(self.ports[0]).await?).await }).await?;
-        let replays = Pool::new(self.ports[0], REPLAY_CONNECTIONS);
+        let connections = Connections::new(self.ports[0]);
         for _ in 0..REPLAY_CONNECTIONS {
-            replays.session().await?;
+            let session = connections.replays.session().await?;
+            if self.jdbc_tables.initialized() {
+                // A new backend loads the catalog and plans its first executions. That is no part of a recovery.
+                for _ in 0..CUSTOM_PLANS {
+                    jdbc::recover(&session.client, session.recover().await?, "unused").await?;
+                }
+            }
         }
-        *self.replays.lock().expect("not poisoned") = Arc::new(replays);
+        *self.connections.lock().expect("not poisoned") = Arc::new(connections);
         Ok(())
     }
 
@@ -446,25 +502,32 @@ struct Appender {
 
 impl Appender {
     /// Returns the number of rows inserted.
-    async fn insert(&self, payload: &Bytes, events: usize) -> Result<u64> {
+    async fn insert(&self, payloads: &[Bytes]) -> Result<u64> {
         let first = i64::try_from(self.highest + 1)?;
-        if let (1, Route::Batched(batcher, _)) = (events, &self.route) {
+        if let ([payload], Route::Batched(batcher, _)) = (payloads, &self.route) {
             return batcher.store(&self.journal, first, payload).await.map(|()| 1);
         }
         let Session { client, insert, insert_many, .. } = &*self.route.session().await?;
-        Ok(match events {
-            1 => client.execute(insert, &[&self.journal, &first, &&payload[..]]).await?,
-            _ => client.execute(insert_many, &[&self.journal, &first, &vec![&payload[..]; events]]).await?,
+        Ok(match payloads {
+            [payload] => client.execute(insert, &[&self.journal, &first, &&payload[..]]).await?,
+            _ => {
+                client
+                    .execute(
+                        insert_many,
+                        &[&self.journal, &first, &payloads.iter().map(|payload| &payload[..]).collect::<Vec<_>>()],
+                    )
+                    .await?
+            }
         })
     }
 }
 
 #[async_trait]
 impl Writer for Appender {
-    async fn append(&mut self, payload: &Bytes, events: usize) -> Result<()> {
-        let rows = tokio::time::timeout(self.attempt_timeout, self.insert(payload, events)).await.context("timed out")??;
-        ensure!(rows == events as u64, "{rows} of {events} events were stored");
-        self.highest += events as u64;
+    async fn append(&mut self, payloads: &[Bytes]) -> Result<()> {
+        let rows = tokio::time::timeout(self.attempt_timeout, self.insert(payloads)).await.context("timed out")??;
+        ensure!(rows == payloads.len() as u64, "{rows} of {} events were stored", payloads.len());
+        self.highest += rows;
         Ok(())
     }
 
@@ -475,8 +538,8 @@ impl Writer for Appender {
         Ok(self.highest)
     }
 
-    fn switch_to(&mut self, journal: String, tail: Tail) -> Result<()> {
-        (self.journal, self.highest) = (journal, tail.highest);
+    fn switch_to(&mut self, journal: String, highest: u64) -> Result<()> {
+        (self.journal, self.highest) = (journal, highest);
         Ok(())
     }
 }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio_postgres::{Client, Statement};
 
-use super::connect;
-use crate::shape::{self, Shape};
+use super::{connect, jdbc};
+use crate::shape;
 
 /// Concurrent statements: the JDBC journal's default `parallelism`. One, two and four perform about the same.
 const CONNECTIONS: usize = 8;
@@ -18,19 +18,13 @@ const EVENTS_MAX: usize = 400;
 
 const INSERT: &str =
     "INSERT INTO event (persistence_id, number, payload) SELECT * FROM unnest($1::text[], $2::bigint[], $3::bytea[])";
-/// One statement for both tables, where the JDBC journal needs two and a transaction.
-const INSERT_REAL: &str = "WITH new AS (
-    SELECT nextval('event_journal_ordering_seq') AS ordering, *
-    FROM unnest($1::text[], $2::bigint[], $3::bytea[], $4::text[], $5::text[]) AS given (id, number, payload, writer, tag)
-), stored AS (
-    INSERT INTO event_journal (
-        ordering, persistence_id, sequence_number, writer, write_timestamp, adapter_manifest, event_ser_id, event_ser_manifest,
-        event_payload
-    )
-    SELECT ordering, id, number, writer, (SELECT (extract(epoch FROM now()) * 1000)::bigint), '', $6::integer, $7::text, payload
-    FROM new
-)
-INSERT INTO event_tag SELECT ordering, tag FROM new";
+
+/// The tables that a batcher writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tables {
+    Plain,
+    Jdbc,
+}
 
 struct Waiting {
     journal: String,
@@ -44,13 +38,13 @@ struct Waiting {
 pub(super) struct Batcher(mpsc::Sender<Waiting>);
 
 impl Batcher {
-    pub async fn start(port: u16, shape: Shape) -> Result<Self> {
+    pub async fn start(port: u16, tables: Tables) -> Result<Self> {
         let (queue, waiting) = mpsc::channel(EVENTS_MAX);
         let waiting = Arc::new(Mutex::new(waiting));
         for _ in 0..CONNECTIONS {
             let client = connect(port).await.context("connect")?;
-            let insert = client.prepare(if shape == Shape::Real { INSERT_REAL } else { INSERT }).await?;
-            tokio::spawn(serve(client, insert, shape, Arc::clone(&waiting)));
+            let insert = client.prepare(if tables == Tables::Jdbc { jdbc::INSERT } else { INSERT }).await?;
+            tokio::spawn(serve(client, insert, tables, Arc::clone(&waiting)));
         }
         Ok(Self(queue))
     }
@@ -64,19 +58,21 @@ impl Batcher {
     }
 }
 
-async fn serve(client: Client, insert: Statement, shape: Shape, waiting: Arc<Mutex<mpsc::Receiver<Waiting>>>) {
+async fn serve(client: Client, insert: Statement, tables: Tables, waiting: Arc<Mutex<mpsc::Receiver<Waiting>>>) {
     let mut events = Vec::new();
     while waiting.lock().await.recv_many(&mut events, EVENTS_MAX).await > 0 {
         let journals: Vec<_> = events.iter().map(|event| &event.journal).collect();
         let numbers: Vec<_> = events.iter().map(|event| event.number).collect();
         let payloads: Vec<_> = events.iter().map(|event| &event.payload[..]).collect();
-        let outcome = match shape {
-            Shape::Bare => client.execute(&insert, &[&journals, &numbers, &payloads]).await,
-            Shape::Real => {
+        let outcome = match tables {
+            Tables::Plain => client.execute(&insert, &[&journals, &numbers, &payloads]).await,
+            Tables::Jdbc => {
                 let writers: Vec<_> = journals.iter().map(|journal| shape::uuid_of(journal).to_string()).collect();
                 let tags: Vec<_> = journals.iter().map(|journal| shape::tag_of(journal)).collect();
-                let (serializer_id, manifest) = (shape::SERIALIZER_ID, shape::MANIFEST);
-                client.execute(&insert, &[&journals, &numbers, &payloads, &writers, &tags, &serializer_id, &manifest]).await
+                let manifests: Vec<_> = journals.iter().map(|journal| shape::manifest_of(journal)).collect();
+                client
+                    .execute(&insert, &[&journals, &numbers, &payloads, &writers, &tags, &manifests, &shape::SERIALIZER_ID])
+                    .await
             }
         };
         let outcome = outcome.map(drop).map_err(|error| error.to_string());
