@@ -6,6 +6,7 @@
 use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
+use cairn_bench_peers::Content;
 use cairn_bench_peers::systems::main_workspace;
 use cairn_client::{
     Cairn, Deletion, Error, Event, Journal, NewSnapshot, Payload, PersistenceId, SequenceNumber, Write, WriterId,
@@ -19,7 +20,6 @@ use crate::processes::Cli;
 /// Events in each journal.
 pub const EVENTS: u64 = 10;
 pub const TAGS: u64 = 10;
-pub const EVENT_BYTES: usize = 256;
 const SNAPSHOT_BYTES: usize = 1024;
 pub const IN_FLIGHT: usize = 128;
 /// Both plugins read this serializer's payloads as byte arrays.
@@ -118,7 +118,6 @@ impl Client {
 }
 
 async fn run(cairn: &Cairn, journals: u64, step: Step) -> Result<u64, Error> {
-    let state = payload(SNAPSHOT_BYTES);
     let recover = async |journal: Journal| journal.recover().without_claim().start().await;
     match step {
         Step::Connect => cairn.shards().await.map(u64::from),
@@ -127,8 +126,12 @@ async fn run(cairn: &Cairn, journals: u64, step: Step) -> Result<u64, Error> {
         Step::Tag => count(cairn.subscribe().tag("tag-0").current().start()).await,
         Step::All => count(cairn.subscribe().current().start()).await,
         Step::Save => {
-            let snapshot = NewSnapshot { sequence_number: SequenceNumber(EVENTS), payload: state, ..NewSnapshot::default() };
-            sum(cairn, journals, async |journal| journal.save_snapshot(snapshot.clone()).await.map(|_| 1)).await
+            let save = async |journal: Journal| {
+                let payload = payload(Content::Random(SNAPSHOT_BYTES), journal.persistence_id().as_str(), EVENTS);
+                let snapshot = NewSnapshot { sequence_number: SequenceNumber(EVENTS), payload, ..NewSnapshot::default() };
+                journal.save_snapshot(snapshot).await.map(|_| 1)
+            };
+            sum(cairn, journals, save).await
         }
         Step::Load => {
             let is_whole = |snapshot: cairn_client::Snapshot| snapshot.bytes.len() == SNAPSHOT_BYTES;
@@ -144,13 +147,11 @@ async fn run(cairn: &Cairn, journals: u64, step: Step) -> Result<u64, Error> {
 
 /// Writes one event to each journal in turn, as actors would, and in another order than the steps read them.
 pub async fn fill(cairn: &Cairn, journals: u64) -> Result<(), Error> {
-    let payload = payload(EVENT_BYTES);
     for number in 1..=EVENTS {
         let scattered = stream::iter((0..journals).map(|ordinal| Ok(ordinal * 1_000_000_007 % journals)));
         let append = async |journal| {
-            let (sequence_number, tags) = (SequenceNumber(number), vec![format!("tag-{}", journal % TAGS)]);
-            let event = Event { sequence_number, payload: payload.clone(), tags, ..Event::default() };
-            write(cairn, &cart(journal), vec![vec![event]]).await
+            let (id, tags) = (cart(journal), vec![format!("tag-{}", journal % TAGS)]);
+            write(cairn, &id, vec![vec![Event { tags, ..event(&id, number) }]]).await
         };
         scattered.try_for_each_concurrent(8 * IN_FLIGHT, append).await?;
     }
@@ -159,16 +160,19 @@ pub async fn fill(cairn: &Cairn, journals: u64) -> Result<(), Error> {
 
 /// Writes one journal with as many events as all the others have together.
 pub async fn fill_long(cairn: &Cairn, journals: u64) -> Result<(), Error> {
-    let (payload, numbers) = (payload(EVENT_BYTES), Vec::from_iter(1..=journals * EVENTS));
-    let event = |number: &u64| Event { sequence_number: SequenceNumber(*number), payload: payload.clone(), ..Event::default() };
+    let numbers = Vec::from_iter(1..=journals * EVENTS);
     for numbers in numbers.chunks(1000) {
-        write(cairn, "Long", numbers.iter().map(|number| vec![event(number)]).collect()).await?;
+        write(cairn, "Long", numbers.iter().map(|number| vec![event("Long", *number)]).collect()).await?;
     }
     Ok(())
 }
 
-pub fn payload(bytes: usize) -> Payload {
-    Payload { serializer_id: BYTES_SERIALIZER, bytes: cairn_bench::payload(bytes), ..Payload::default() }
+pub fn event(id: &str, number: u64) -> Event {
+    Event { sequence_number: SequenceNumber(number), payload: payload(Content::Json, id, number), ..Event::default() }
+}
+
+fn payload(content: Content, id: &str, number: u64) -> Payload {
+    Payload { serializer_id: BYTES_SERIALIZER, bytes: content.payload(id, number), ..Payload::default() }
 }
 
 fn cart(number: u64) -> String {

@@ -5,12 +5,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use cairn_client::{Event, SequenceNumber};
 use futures::{TryStreamExt, stream};
 use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::Timings;
-use crate::clients::{EVENT_BYTES, IN_FLIGHT, payload, write};
+use crate::clients::{IN_FLIGHT, event, write};
 use crate::processes::{Cli, stop};
 
 /// The small and the large input, with one event for each id.
@@ -24,10 +23,10 @@ const SILENCE_MAX: Duration = Duration::from_secs(120);
 pub async fn measure(mut cli: Cli, ids: u64, timings: &mut Timings) -> Result<()> {
     let cluster = cli.start_cluster("failing").await?;
     let (cairn, failing) = (cli.connect().await?, ids / 100);
-    let event = Event { sequence_number: SequenceNumber(1), payload: payload(EVENT_BYTES), ..Event::default() };
     let append = async |id: u64| {
         let kind = if id.is_multiple_of(100) { "Bad" } else { "Good" };
-        write(&cairn, &format!("{kind}|{id}"), vec![vec![event.clone()]]).await
+        let id = format!("{kind}|{id}");
+        write(&cairn, &id, vec![vec![event(&id, 1)]]).await
     };
     stream::iter((0..ids).map(Ok)).try_for_each_concurrent(IN_FLIGHT, append).await?;
     // 100 is the default.
