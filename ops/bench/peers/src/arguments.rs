@@ -38,10 +38,12 @@ pub struct Arguments {
     #[arg(long, value_parser = point_names(), value_delimiter = ',', value_name = "NAME,..")]
     points: Vec<Points>,
     /// Journals of the large store. `append-10m` has ten times as many.
-    #[arg(long, default_value_t = Sizes::default().store_journals as u32, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    #[arg(long, default_value_t = Sizes::default().store_journals as u32)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     journals: u32,
     /// Appends per second of the `store-steady` point.
-    #[arg(long, default_value_t = Sizes::default().store_events_per_second, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    #[arg(long, default_value_t = Sizes::default().store_events_per_second)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     store_rate: u32,
     /// Duration of the `steady` point, in seconds.
     #[arg(long, default_value_t = Sizes::default().steady_seconds, value_parser = seconds)]

@@ -63,7 +63,8 @@ fn json(rng: &mut Rng) -> Bytes {
     write!(
         text,
         "{{\"requestId\":\"{request}\",\"customerId\":\"customer-{customer}\",\"itemId\":\"SKU-{item}\",\
-         \"name\":\"{material} {product}\",\"quantity\":{quantity},\"unitPrice\":{{\"cents\":{cents},\"currency\":\"{currency}\"}},\
+         \"name\":\"{material} {product}\",\"quantity\":{quantity},\
+         \"unitPrice\":{{\"cents\":{cents},\"currency\":\"{currency}\"}},\
          \"channel\":\"{channel}\",\"occurredAt\":\"2026-03-14T{hour:02}:{minute:02}:{second:02}.{milli:03}Z\"}}"
     )
     .expect("a vector accepts every write");
