@@ -116,15 +116,19 @@ impl<'a> Store<'a> {
         let is_stopped = Arc::clone(&is_done);
         let may_start = move || !is_stopped.load(Ordering::Relaxed);
         let load = journals.write_while(0..journals.len(), usize::MAX, Pace::ClosedLoop(writes.clone()), may_start);
-        system.create_group(true).await.context("create the group")?;
-        let mut group = Group::join(system, &reads).await?;
+        let mut group = None;
+        // Joining is measured too, because the first member consumes while the others join.
         let catch_up = async {
+            system.create_group(true).await.context("create the group")?;
+            let group = group.insert(Group::join(system, &reads).await?);
             // A group that is slower than the writers would let the store grow for minutes.
             let _ = tokio::time::timeout(window(self.plan), group.reach(backlog)).await;
             is_done.store(true, Ordering::Relaxed);
+            Ok(())
         };
-        let sample = measured_once(system, Some(&writes), Some(&reads), async { tokio::join!(load, catch_up).0 }).await?;
-        group.finish(journals.stored()).await?;
+        let both = async { tokio::try_join!(load, catch_up).map(drop) };
+        let sample = measured_once(system, Some(&writes), Some(&reads), both).await?;
+        group.context("the group has not joined")?.finish(journals.stored()).await?;
         Ok(sample)
     }
 

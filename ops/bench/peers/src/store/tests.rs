@@ -105,6 +105,8 @@ impl System for Fake {
     }
 
     async fn group_member(&self) -> Result<Box<dyn GroupMember>> {
+        // Long enough for the earlier members to consume the whole backlog.
+        tokio::time::sleep(20 * TICK).await;
         Ok(Box::new(self.clone()))
     }
 

@@ -271,7 +271,8 @@ impl System for Cluster {
     }
 
     async fn scan(&self, selection: Selection<'_>) -> Result<u64> {
-        let request = self.client()?.subscribe().current();
+        // Each node has its own files, so a scan of another node would be cold again. The first node leads after a restart.
+        let request = self.client()?.subscribe().at(&self.addresses[0]).current();
         let request = match selection {
             Selection::All => request,
             Selection::Tag(tag) => request.tag(tag),
