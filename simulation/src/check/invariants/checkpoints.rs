@@ -155,7 +155,9 @@ impl KeyspaceView for TappedTable {
 impl Keyspace for TappedTable {
     fn ingest_with(&self, priority: IoPriority, run: &mut dyn Iterator<Item = RunRow>) -> Result<(), EngineError> {
         let run: Vec<RunRow> = run.collect();
-        let is_meta_alone = matches!(&run[..], [(key, Some(_))] if *key == meta::key());
+        // It may come with the row that records which blocks are missing.
+        let is_meta_alone =
+            run.iter().map(|(key, _)| key).filter(|key| Family::of(key) != Some(Family::Block)).eq([&meta::key()]);
         let ends_installation = is_meta_alone && self.real.get(&meta::key())?.is_none();
         self.real.ingest_with(priority, &mut run.into_iter())?;
         if ends_installation && let Some((applied, rows)) = read(&*self.real)? {
