@@ -113,8 +113,7 @@ impl Restore {
         let mut random = StdRng::from_seed(components.seed);
         let mut uuid = || uuid::Builder::from_random_bytes(random.random()).into_uuid();
         let (instance_id, wal_id) = (uuid(), uuid());
-        let now = components.clock.now().max(Timestamp(source.passed.0.saturating_add(1_000)));
-        let cluster_id = consume::restored_cluster_id(source.cluster_id, now, random.random());
+        let cluster_id = consume::restored_cluster_id(source.cluster_id, source.passed, components.clock.now(), &mut random);
         let settings = node_settings(settings, components, Source { cluster_id, ..source })?;
         let dir = components.data_dir(&settings);
         let lock = target::claim(&*components.fs, &dir).await?;

@@ -6,18 +6,23 @@
 use cairn_api::v1::Failure;
 use cairn_machine::{Position, Timestamp};
 use cairn_raft::restore::{Ancestor, ancestors};
+use rand::{Rng, RngExt};
 use uuid::{Uuid, Version};
 
 use crate::core::Core;
 use crate::error::rpc_error;
 
+const SPREAD_MILLIS: i64 = 600_000;
+
 /// For each shard, the last position of each ancestor and its generation, oldest first. The cluster itself comes last.
 pub(super) struct Lineage(Vec<Vec<(Position, i64)>>);
 
-/// An id for a cluster that is restored from `parent`. Its generation is higher even if the clock has gone back.
-pub(crate) fn restored_cluster_id(parent: Uuid, now: Timestamp, random: [u8; 10]) -> Uuid {
-    let millis = now.as_millis().max(millis_of(parent) + 1);
-    uuid::Builder::from_unix_timestamp_millis(millis.unsigned_abs(), &random).into_uuid()
+/// An id for a cluster that is restored from `parent`. Its generation is above that of the parent, and later than `passed`.
+pub(crate) fn restored_cluster_id(parent: Uuid, passed: Timestamp, now: Timestamp, random: &mut impl Rng) -> Uuid {
+    let least = millis_of(parent).max(passed.as_millis()) + 1;
+    // Two restores that do not know of each other must not get the same generation from a clock that is behind.
+    let millis = if now.as_millis() >= least { now.as_millis() } else { least + random.random_range(0..SPREAD_MILLIS) };
+    uuid::Builder::from_unix_timestamp_millis(millis.unsigned_abs(), &random.random()).into_uuid()
 }
 
 /// The time that epochs start from. It is never before the cluster's restore, whatever the clocks say.
@@ -64,16 +69,32 @@ fn generations(ancestors: &[Ancestor], own: Uuid) -> Vec<(Position, i64)> {
 
 #[cfg(test)]
 mod tests {
+    use rand::SeedableRng;
+    use rand::rngs::StdRng;
+
     use super::*;
+
+    fn restore(parent: Uuid, passed: i64, now: i64, seed: u64) -> Uuid {
+        restored_cluster_id(parent, Timestamp(passed), Timestamp(now), &mut StdRng::seed_from_u64(seed))
+    }
 
     #[test]
     fn generation_rises_with_each_restore_even_if_the_clock_goes_back() {
-        let first = restored_cluster_id(Uuid::nil(), Timestamp(1_000), [0; 10]);
-        let second = restored_cluster_id(first, Timestamp(9_000), [1; 10]);
-        let third = restored_cluster_id(second, Timestamp(2_000), [2; 10]);
+        let first = restore(Uuid::nil(), 0, 1_000, 0);
+        let second = restore(first, 0, 9_000, 1);
+        let third = restore(second, 0, 2_000, 2);
         let ancestors = [(first, 2), (second, 4)].map(|(cluster_id, fork)| Ancestor { cluster_id, fork: Position(fork) });
         let lineage = Lineage(vec![generations(&ancestors, third), generations(&[], first)]);
-        assert_eq!(lineage.generations(0, (1..=6).map(Position)), [0, 0, 9, 9, 10, 10]);
+        let newest = millis_of(third);
+        assert!(newest > 9);
+        assert_eq!(lineage.generations(0, (1..=6).map(Position)), [0, 0, 9, 9, newest, newest]);
         assert!(lineage.generations(1, (1..=6).map(Position)).is_empty());
+    }
+
+    #[test]
+    fn restores_that_do_not_know_of_each_other_get_different_generations_from_a_clock_that_is_behind() {
+        let generations = Vec::from_iter((0..10).map(|seed| millis_of(restore(Uuid::nil(), 9_000, 2_000, seed))));
+        assert!(generations.iter().all(|generation| *generation > 9));
+        assert_eq!(std::collections::BTreeSet::from_iter(generations).len(), 10);
     }
 }

@@ -258,7 +258,8 @@ fn restore_is_dated_after_every_earlier_one_although_its_clock_is_behind() {
     };
     assert!(generation("first") < YEAR_2100_MILLIS);
     std::fs::write(path.join(format!("restores/{YEAR_2100_MILLIS}000")), "").expect("the first restore has made the folder");
-    assert_eq!([generation("second"), generation("third")], [YEAR_2100_MILLIS + 1, YEAR_2100_MILLIS + 2]);
+    let (second, third) = (generation("second"), generation("third"));
+    assert!(YEAR_2100_MILLIS < second && second < third, "{second} {third}");
 }
 
 #[test]
