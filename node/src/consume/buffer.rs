@@ -4,7 +4,7 @@
 
 mod holds;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use bytes::Bytes;
 use cairn_machine::{PersistenceId, Position, SequenceNumber, Slice, Timestamp};
@@ -15,8 +15,8 @@ pub(super) use holds::{Hold, HoldState};
 
 /// The memory of a buffered event beside its encoding, including its share of a journal.
 const EVENT_OVERHEAD_BYTES: usize = 320;
-/// Beyond this many, deletions are added to the newest one. That can only make a count inexact across a failover.
-const DROPPED_MAX: usize = 4_096;
+/// The memory of a position that is remembered until the progress passes it.
+const POSITION_BYTES: usize = 16;
 
 /// An event, encoded as it is sent.
 #[derive(Clone, Debug)]
@@ -65,8 +65,8 @@ struct ShardProgress {
     /// The events that pages have supplied up to those two positions.
     read_events: u64,
     finished_events: u64,
-    /// How many of those after `finished` have been deleted since, by position.
-    dropped: BTreeMap<Position, u64>,
+    /// Those after `finished` that have been deleted since.
+    dropped: BTreeSet<Position>,
     /// The position, time and index of each journal's oldest event, if a page has supplied it. Otherwise a hold covers it.
     oldest: BTreeMap<Position, (Timestamp, u64)>,
 }
@@ -109,7 +109,8 @@ impl Buffer {
 
     /// The events, and the memory that they take.
     pub(super) fn size(&self) -> Size {
-        self.size
+        let positions = self.shards.iter().map(|shard| &shard.dropped).chain(self.holds.values().map(|hold| &hold.recent));
+        Size { bytes: self.size.bytes + POSITION_BYTES * positions.map(BTreeSet::len).sum::<usize>(), ..self.size }
     }
 
     pub(super) fn cursor(&self, shard: usize) -> Position {
@@ -135,7 +136,7 @@ impl Buffer {
 
     /// Whether a page's event would enter the buffer.
     pub(super) fn takes(&self, id: &PersistenceId, position: Position) -> bool {
-        self.holds.get(id).is_none_or(|hold| hold.is_new(position) && !hold.is_on_disk())
+        self.holds.get(id).is_none_or(|hold| position >= hold.position && !hold.is_on_disk())
     }
 
     /// Adds a shard's matching events up to `reached`. Returns the ids that had none in the buffer.
@@ -153,7 +154,7 @@ impl Buffer {
             if self.takes(&id, event.position) {
                 new.extend(self.push(&id, Event { index, ..event }, read_at).then_some(id));
             } else if let Some(hold) = self.holds.get_mut(&id) {
-                hold.waiting += u64::from(hold.is_new(event.position));
+                hold.pass(event.position);
             }
         }
         let shard = &mut self.shards[shard];
@@ -190,11 +191,7 @@ impl Buffer {
     /// Like [`Self::finish`], for events that have been deleted since they were read.
     pub(super) fn drop_deleted(&mut self, id: &PersistenceId, count: usize) -> bool {
         let journal = &self.journals[id];
-        let dropped = &mut self.shards[journal.shard].dropped;
-        for event in journal.events.range(..count) {
-            let newest = dropped.last_key_value().map(|(newest, _)| *newest).filter(|_| dropped.len() >= DROPPED_MAX);
-            *dropped.entry(newest.unwrap_or(event.position)).or_default() += 1;
-        }
+        self.shards[journal.shard].dropped.extend(journal.events.range(..count).map(|event| event.position));
         self.finish(id, count)
     }
 
@@ -222,7 +219,7 @@ impl Buffer {
             read: of_shards(|shard| shard.read.0),
             counted: of_shards(|shard| shard.cursor.0),
             counted_events: of_shards(|shard| {
-                (shard.read_events - shard.finished_events).saturating_sub(shard.dropped.values().sum())
+                (shard.read_events - shard.finished_events).saturating_sub(shard.dropped.len() as u64)
             }),
             holds: self.stored_holds(),
             ..StoredGroup::default()

@@ -59,8 +59,6 @@ pub(crate) struct Hold {
     /// The end of the write at which it is parked or failing, or 0.
     #[prost(uint64, tag = "5")]
     pub last_sequence_number: u64,
-    #[prost(uint64, optional, tag = "7")]
-    pub counted_to: Option<u64>,
 }
 
 impl Record {

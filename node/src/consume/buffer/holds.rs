@@ -1,6 +1,9 @@
 //! The ids whose events wait on disk, and are read from their journals when they continue. The shard's progress passes them.
+//!
+//! A record counts each unfinished event once, so that a new coordinator finds its deletion once: in its hold up to the shard's
+//! progress, and in the shard beyond that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use cairn_machine::{PersistenceId, Position, SequenceNumber, Timestamp};
@@ -22,10 +25,10 @@ pub(in crate::consume) struct Hold {
     pub(super) timestamp: Option<Timestamp>,
     /// Its unfinished events that were read, and are not in the buffer. Those that a catch-up does not find were deleted.
     pub(super) waiting: u64,
-    /// An earlier coordinator has counted `waiting` up to here.
-    counted_to: Position,
-    /// Whether the event that it waits at has been deleted, and has left `waiting`.
-    is_first_deleted: bool,
+    /// The positions of those among them that the shard's progress has not passed.
+    pub recent: BTreeSet<Position>,
+    /// Whether `waiting` includes the event that it waits at. That may be deleted, or not read yet.
+    pub(super) counts_first: bool,
     shard: usize,
 }
 
@@ -56,9 +59,13 @@ impl Hold {
         Some(self.waiting).filter(|events| *events > 0)
     }
 
-    /// Whether its event at `position` is neither finished nor counted.
-    pub(super) fn is_new(&self, position: Position) -> bool {
-        position >= self.position && position > self.counted_to
+    /// Counts an event that a page has supplied, unless it is finished.
+    pub(super) fn pass(&mut self, position: Position) {
+        if position >= self.position {
+            self.waiting += 1;
+            self.recent.insert(position);
+            self.counts_first |= position == self.position;
+        }
     }
 }
 
@@ -73,8 +80,8 @@ pub(super) fn from_record(group: &StoredGroup) -> BTreeMap<PersistenceId, Hold> 
             failing_to: Some(SequenceNumber(stored.last_sequence_number)).filter(|last| last.0 > 0),
             timestamp: None,
             waiting: stored.waiting,
-            counted_to: Position(if stored.waiting > 0 { stored.counted_to.unwrap_or(group.read[shard]) } else { 0 }),
-            is_first_deleted: false,
+            recent: BTreeSet::new(),
+            counts_first: stored.position <= group.finished[shard],
             shard,
         };
         (id, hold)
@@ -90,12 +97,13 @@ impl Buffer {
     /// The events on disk that belong to the lag, and whether that is only a lower bound.
     pub(in crate::consume) fn waiting_events(&self) -> (u64, bool) {
         let held = || self.holds.values().filter(|hold| matches!(hold.state, HoldState::Retries(_) | HoldState::CatchingUp));
-        (held().map(|hold| hold.waiting).sum(), held().any(|hold| hold.known_events().is_none()))
+        let is_unknown = |hold: &Hold| hold.known_events().is_none() && !self.waiting_positions(hold).is_empty();
+        (held().map(|hold| hold.waiting).sum(), held().any(is_unknown))
     }
 
     /// The positions of the events that a held id has on disk.
     pub(in crate::consume) fn waiting_positions(&self, hold: &Hold) -> RangeInclusive<Position> {
-        hold.position..=self.cursor(hold.shard).max(hold.counted_to)
+        hold.position..=self.cursor(hold.shard)
     }
 
     /// An id whose next events must be read from its journal.
@@ -116,6 +124,9 @@ impl Buffer {
         // An operator may have skipped one during the read.
         events.retain(|event| event.number >= hold.number);
         hold.waiting = hold.waiting.saturating_sub(events.len() as u64);
+        events.iter().for_each(|event| _ = hold.recent.remove(&event.position));
+        let read_to = next.map_or(Position(u64::MAX), |_| events.last().map(|last| last.position).unwrap_or_default());
+        self.shards[hold.shard].dropped.extend(hold.recent.extract_if(..=read_to, |_| true));
         hold.timestamp = events.last().map(|last| last.timestamp).filter(|_| next.is_some());
         match next {
             None => (hold.state, deleted) = (HoldState::CaughtUp, std::mem::take(&mut hold.waiting)),
@@ -126,18 +137,20 @@ impl Buffer {
         deleted
     }
 
-    /// Takes over a new count of what a held id has on disk from the number `from` on. Returns how many events have vanished, which
-    /// is negative after an undelete.
+    /// Takes over a new count of what a held id has on disk from the number `from` on, which has not found the `missing` among its
+    /// recent events. Returns how many events have vanished, which is negative after an undelete.
     pub(in crate::consume) fn recount(
         &mut self,
         id: &PersistenceId,
         from: SequenceNumber,
         events: u64,
         oldest: Option<(SequenceNumber, Timestamp)>,
+        missing: BTreeSet<Position>,
     ) -> i64 {
         let Some(hold) = self.holds.get_mut(id).filter(|hold| hold.number == from) else { return 0 };
         hold.timestamp = oldest.map(|(_, time)| time);
-        hold.is_first_deleted = oldest.is_none_or(|(number, _)| number != from);
+        hold.counts_first = oldest.is_some_and(|(number, _)| number == from);
+        self.shards[hold.shard].dropped.extend(missing.into_iter().filter(|position| hold.recent.remove(position)));
         if events == 0 && hold.error().is_none() {
             hold.state = HoldState::CaughtUp;
         }
@@ -150,10 +163,11 @@ impl Buffer {
     pub(in crate::consume) fn hold(&mut self, id: &PersistenceId, state: HoldState) {
         let journal = &self.journals[id];
         let (Event { number, position, timestamp, .. }, count) = (journal.events[0].clone(), journal.events.len());
-        let (waiting, counted_to) = self.holds.get(id).map(|old| (old.waiting, old.counted_to)).unwrap_or_default();
+        let (waiting, mut recent) = self.holds.remove(id).map(|old| (old.waiting, old.recent)).unwrap_or_default();
+        recent.extend(journal.events.iter().map(|event| event.position).filter(|at| *at > self.shards[journal.shard].finished));
         let failing_to = Some(journal.events[journal.oldest_write_events() - 1].number);
         let (timestamp, waiting, shard) = (Some(timestamp), waiting + count as u64, journal.shard);
-        let hold = Hold { number, position, state, failing_to, timestamp, waiting, counted_to, is_first_deleted: false, shard };
+        let hold = Hold { number, position, state, failing_to, timestamp, waiting, recent, counts_first: true, shard };
         self.holds.insert(id.clone(), hold);
         self.remove(id, count);
     }
@@ -176,7 +190,8 @@ impl Buffer {
         let hold = self.holds.get_mut(id).expect("it is held");
         hold.state = HoldState::CatchingUp;
         if skips {
-            let waiting = hold.waiting.saturating_sub(u64::from(!hold.is_first_deleted));
+            let waiting = hold.waiting.saturating_sub(u64::from(hold.counts_first));
+            hold.recent.remove(&hold.position);
             (hold.number.0, hold.position.0, hold.waiting) = (hold.number.0 + 1, hold.position.0 + 1, waiting);
         }
     }
@@ -196,26 +211,23 @@ impl Buffer {
     /// save sends the part of the record from its first change to its last.
     pub(super) fn stored_holds(&mut self) -> Vec<StoredHold> {
         let Self { holds, journals, shards, .. } = self;
-        // The id's events in the buffer, if only the hold would bring the oldest one back.
-        let buffered = |id: &PersistenceId, hold: &Hold| {
-            let events = journals.get(id).map(|journal| &journal.events);
-            events.filter(|events| shards[hold.shard].has_passed(&events[0])).map_or(0, |events| events.len() as u64)
-        };
         holds.retain(|id, hold| {
             let shard = &shards[hold.shard];
-            let is_ahead = hold.position.0 > shard.finished.0 + 1 || hold.counted_to > shard.cursor;
-            hold.is_on_disk() || buffered(id, hold) > 0 || is_ahead
+            hold.recent = hold.recent.split_off(&Position(shard.finished.0 + 1));
+            // Only the hold would bring such an event back.
+            let has_passed_event = journals.get(id).is_some_and(|journal| shard.has_passed(&journal.events[0]));
+            hold.is_on_disk() || has_passed_event || hold.position.0 > shard.finished.0 + 1
         });
         let stored = |(id, hold): (&PersistenceId, &Hold)| {
-            let shard = &shards[hold.shard];
+            let is_passed = |event: &Event| event.position <= shards[hold.shard].finished;
+            let buffered = journals.get(id).map_or(0, |journal| journal.events.partition_point(is_passed));
             StoredHold {
                 persistence_id: id.to_string(),
                 sequence_number: hold.number.0,
                 position: hold.position.0,
                 error: hold.error().map(str::to_owned),
                 last_sequence_number: hold.failing_to.map_or(0, |last| last.0),
-                waiting: hold.waiting + buffered(id, hold),
-                counted_to: Some(shard.cursor.max(hold.counted_to).0).filter(|to| *to < shard.read.0),
+                waiting: (hold.waiting + buffered as u64).saturating_sub(hold.recent.len() as u64),
             }
         };
         let mut stored = Vec::from_iter(holds.iter().map(stored));

@@ -217,6 +217,14 @@ impl World {
     /// Every event that the record would not deliver again is finished.
     fn check_progress(&mut self) {
         let StoredGroup { finished, holds, .. } = self.dispatcher.buffer.progress();
+        for hold in &holds {
+            let name = id(&hold.persistence_id);
+            let positions = hold.position..=finished[shard_of(&name)];
+            let owned = self.logs[shard_of(&name)]
+                .iter()
+                .filter(|(other, event)| *other == name && positions.contains(&event.position.0));
+            assert_eq!(hold.waiting, owned.count() as u64, "{hold:?} counts exactly the events that its shard does not");
+        }
         for (log, finished) in self.logs.iter().zip(finished) {
             for (name, event) in log {
                 let hold = holds.iter().find(|hold| hold.persistence_id == name.as_str());

@@ -171,9 +171,7 @@ impl GroupChecker {
             missed += journal.missed.range(if has_filter { journal.removed_to + 1 } else { 0 }..).count() as u64;
             deleted += journal.after(&self.start).take_while(|number| *number <= journal.deleted_to).count() as u64;
         }
-        // Across a failover, both its hold and its shard can count an event.
-        let times = self.coordinators.range(self.start.epoch..).take(2).count() as u64;
-        let allowed = self.start.deleted_events + missed..=self.start.deleted_events + times * deleted;
+        let allowed = self.start.deleted_events + missed..=self.start.deleted_events + deleted;
         let is_idle = (group.lag_events, group.lag_millis, group.parked.len(), group.failing.len()) == (0, 0, 0, 0);
         if is_idle && !group.lag_is_partial && allowed.contains(&group.deleted_events) {
             return Ok(());

@@ -2,9 +2,10 @@
 //!
 //! After the start and after any deletion, skip or undelete, one pass checks the buffered ids, the held ids and the backlog of each shard.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cairn_machine::{PersistenceId, SequenceNumber, Timestamp};
+use cairn_machine::{PersistenceId, Position, SequenceNumber, Timestamp};
 use tokio::time::Instant;
 
 use super::{Found, Read, Reading};
@@ -43,6 +44,7 @@ pub(super) enum Rechecked {
         from: SequenceNumber,
         events: u64,
         oldest: Option<(SequenceNumber, Timestamp)>,
+        missing: BTreeSet<Position>,
         /// Whether the journal may have been undeleted.
         is_revised: bool,
     },
@@ -94,6 +96,10 @@ impl<'a> Reading<'a> {
         while let Some(id) = pass.held.pop() {
             let Some(hold) = buffer.holds().get(&id).filter(|hold| hold.is_on_disk() && !buffer.contains(&id)) else { continue };
             let (from, positions, known) = (hold.number, buffer.waiting_positions(hold), hold.known_events());
+            if positions.is_empty() {
+                continue;
+            }
+            let mut missing = hold.recent.clone();
             return Some(self.admitted(async move {
                 let head = reader.core.shard_of(&id).head(&id).await?;
                 let is_revised = head.revisions > 0;
@@ -103,11 +109,12 @@ impl<'a> Reading<'a> {
                     let (page, rest) = reader.journal(&id, from, positions.clone(), PAGE).await?;
                     (next, events, oldest) =
                         (rest, events + page.len() as u64, oldest.or(page.first().map(|first| (first.number, first.timestamp))));
+                    page.iter().for_each(|event| _ = missing.remove(&event.position));
                     if let Some(known) = known.filter(|_| is_intact && oldest.is_some()) {
-                        (next, events) = (None, known);
+                        (next, events, missing) = (None, known, BTreeSet::new());
                     }
                 }
-                Ok(Found::Rechecked(Rechecked::Held { id, from, events, oldest, is_revised }))
+                Ok(Found::Rechecked(Rechecked::Held { id, from, events, oldest, missing, is_revised }))
             }));
         }
         while let Some(&shard) = pass.shards.last() {
@@ -132,9 +139,9 @@ impl<'a> Reading<'a> {
             Rechecked::Buffered(marks) => {
                 self.deleted += marks.into_iter().map(|(id, to)| dispatcher.put_back(id, to) as u64).sum::<u64>()
             }
-            Rechecked::Held { id, from, events, oldest, is_revised } => {
+            Rechecked::Held { id, from, events, oldest, missing, is_revised } => {
                 let oldest = oldest.map(|(number, time)| (number, self.known_or_now(time)));
-                let vanished = dispatcher.buffer.recount(&id, from, events, oldest);
+                let vanished = dispatcher.buffer.recount(&id, from, events, oldest, missing);
                 // A hold that was stored without a count also has more events than it knows of.
                 self.deleted = self.deleted.saturating_add_signed(if is_revised { vanished } else { vanished.max(0) });
                 if dispatcher.buffer.holds().get(&id).is_some_and(|hold| !hold.is_on_disk()) {
