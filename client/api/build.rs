@@ -32,8 +32,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".cairn.v1.Failure.rewind")
         // Boxed to keep `WriteOutcome` small: nearly all outcomes are `Stored`.
         .boxed(".cairn.v1.WriteOutcome.kind.refused")
-        // Hand-written zero-copy messages: the first three carry journal reads, the others carry client requests and their results.
+        // Hand-written zero-copy messages: the first four carry reads, the others carry client requests and their results.
         .extern_path(".cairn.v1.FollowShardResponse", "crate::wire::shard_response::FollowShardResponse")
+        .extern_path(".cairn.v1.SubscribeResponse", "crate::wire::shard_response::SubscribeResponse")
         .extern_path(".cairn.v1.ReplayResponse", "crate::wire::replay_response::ReplayResponse")
         .extern_path(".cairn.v1.StoredEvent", "crate::wire::stored_event::StoredEvent")
         .extern_path(".cairn.v1.PipelineRequest", "crate::wire::pipeline::PipelineRequest")

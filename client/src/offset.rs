@@ -3,10 +3,13 @@
 use std::fmt;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use bytes::Bytes;
 use cairn_machine::{OffsetFilter, Position};
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 use uuid::Uuid;
+
+/// Every event has an offset, and one of up to four shards needs no allocation.
+const INLINE_BYTES: usize = 48;
 
 /// The point after which a [`Subscription`](crate::Subscription) resumes. It is opaque, and valid on any node of the cluster that
 /// returned it, or of a cluster that was restored from it at a later point, for [the same filter](crate::SubscribeRequest::after).
@@ -17,15 +20,15 @@ use uuid::Uuid;
 #[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, derive_more::Debug)]
 #[debug("SubscriptionOffset({:?})", self.to_string())]
 #[serde(into = "String", try_from = "String")]
-pub struct SubscriptionOffset(Bytes);
+pub struct SubscriptionOffset(SmallVec<u8, INLINE_BYTES>);
 
 impl SubscriptionOffset {
     /// Before the first event. Its bytes and its string are empty.
-    pub const START: Self = Self(Bytes::new());
+    pub const START: Self = Self(SmallVec::new());
 
     /// Copies the bytes, so that a stored offset does not keep its message in memory.
     pub(crate) fn received(bytes: &[u8]) -> Self {
-        Self(Bytes::copy_from_slice(bytes))
+        Self(SmallVec::from(bytes))
     }
 
     /// Returns the id of the offset's cluster and its position in each shard, or `None` for [`Self::START`].
@@ -53,7 +56,7 @@ impl SubscriptionOffset {
 /// If no cluster can have that many shards.
 #[must_use]
 pub fn subscription_offset(cluster_id: Uuid, positions: Vec<Position>) -> SubscriptionOffset {
-    SubscriptionOffset(cairn_api::Offset::new(cluster_id, positions).to_bytes())
+    SubscriptionOffset::received(&cairn_api::Offset::new(cluster_id, positions).to_bytes())
 }
 
 impl fmt::Display for SubscriptionOffset {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use cairn_api::event::persistence_id;
 use cairn_api::{Offset, v1};
 use cairn_machine::{Invalid, PersistenceId, Position, StoredEvent, Timestamp};
 use futures::StreamExt;
@@ -136,11 +135,6 @@ pub struct SubscribedEvent {
 }
 
 impl SubscribedEvent {
-    fn read(wire: v1::SubscribedEvent) -> Result<Self, Invalid> {
-        let (stored, offset) = (wire.event.unwrap_or_default().try_into()?, SubscriptionOffset::received(&wire.offset));
-        Ok(Self { persistence_id: persistence_id(wire.persistence_id)?, stored, offset })
-    }
-
     fn is_of_one_write(&self, other: &Self) -> bool {
         self.stored.write_first == other.stored.write_first && self.persistence_id == other.persistence_id
     }
@@ -226,8 +220,11 @@ impl Cursor for SubscriptionCursor {
         if message.offset.is_empty() {
             return Err(Error::protocol("a message of a subscription has no offset"));
         }
-        let events = message.events.into_iter().map(SubscribedEvent::read).collect::<Result<Vec<_>, _>>();
-        let mut events = events.map_err(Error::unreadable)?;
+        let mut events = Vec::with_capacity(message.events.len());
+        for decoded in message.decoded_events() {
+            let (persistence_id, stored, offset) = decoded.map_err(Error::unreadable)?;
+            events.push(SubscribedEvent { persistence_id, stored, offset: SubscriptionOffset::received(offset) });
+        }
         if self.is_continued_by(events.first()).map_err(Error::unreadable)? {
             self.held.append(&mut events);
             std::mem::swap(&mut self.held, &mut events);

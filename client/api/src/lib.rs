@@ -55,7 +55,7 @@ pub use wire::inline_response::{INLINE_RESPONSE_BYTES_MAX, TooLong};
 pub mod v1 {
     pub use crate::wire::pipeline::{ImportRequest, PipelineRequest, PipelinedWrite, pipeline_request};
     pub use crate::wire::replay_response::{EncodedEvents, ReplayResponse};
-    pub use crate::wire::shard_response::{EncodedShardEvents, FollowShardResponse};
+    pub use crate::wire::shard_response::{EncodedShardEvents, FollowShardResponse, SubscribeResponse};
     pub use crate::wire::stored_event::StoredEvent;
     pub use crate::wire::write_response::WriteResponse;
     tonic::include_proto!("cairn.v1");

@@ -6,16 +6,13 @@
 
 use std::ops::Range;
 
-use bytes::BytesMut;
 use cairn_machine::limits::{PERSISTENCE_ID_BYTES_MAX, TAG_BYTES_MAX};
-use cairn_machine::{
-    Invalid, OffsetFilter, PersistenceId, Position, SLICES, ShardId, Skipped, StoredEvent, TimeRange, Timestamp, check_size,
-};
+use cairn_machine::{Invalid, OffsetFilter, Position, SLICES, ShardId, Skipped, TimeRange, Timestamp, check_size};
 use uuid::Uuid;
 
 use crate::journal::slices;
 use crate::offset::Offset;
-use crate::v1::{self, Failure, Reason};
+use crate::v1::{self, EncodedShardEvents, Failure, Reason};
 
 /// A subscription to the events of all shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -162,37 +159,35 @@ impl SubscribeCursor {
 
     /// Gives the turn to the next shard.
     pub fn pass(&mut self) {
+        self.offset.next_shard = self.shard_after();
+    }
+
+    fn shard_after(&self) -> ShardId {
         let next = usize::from(self.shard().0) + 1;
-        self.offset.next_shard = ShardId(if next < self.shards.end { next } else { self.shards.start } as u16);
+        ShardId(if next < self.shards.end { next } else { self.shards.start } as u16)
     }
 
     /// Advances over a page of the shard whose turn it is, and returns its message. The page has all matching events up to
     /// `reached`. `is_cut` says that the atomic write of its last event has more.
-    pub fn advance(
-        &mut self,
-        mut events: Vec<(PersistenceId, StoredEvent)>,
-        mut reached: Position,
-        mut is_cut: bool,
-    ) -> v1::SubscribeResponse {
+    pub fn advance(&mut self, mut page: EncodedShardEvents, mut reached: Position, mut is_cut: bool) -> v1::SubscribeResponse {
         // Leaves a partial write for the next turn if possible. Otherwise a shard whose pages always end inside a write would
         // keep the turn forever.
-        if is_cut && let Some(whole) = events.windows(2).rposition(|pair| !are_of_one_write(&pair[0], &pair[1])) {
-            (reached, is_cut) = (Position(events[whole + 1].1.position.0 - 1), false);
-            events.truncate(whole + 1);
+        if is_cut && let Some(whole @ 1..) = page.events.iter().rposition(|event| event.starts_write) {
+            (reached, is_cut) = (Position(page.events[whole].position.0 - 1), false);
+            page.events.truncate(whole);
         }
-        let shard = self.shard();
-        let mut offsets = BytesMut::with_capacity(events.len() * (self.offset.encoded_len() + 1));
-        let mut subscribed = Vec::with_capacity(events.len());
-        let mut events = events.into_iter().peekable();
-        while let Some(event) = events.next() {
-            self.move_to(shard, event.1.position, events.peek().map_or(is_cut, |next| are_of_one_write(&event, next)));
-            self.offset.put(&mut offsets);
-            let (persistence_id, event) = (event.0.as_str().to_owned(), Some(event.1.into()));
-            subscribed.push(v1::SubscribedEvent { persistence_id, event, offset: offsets.split().freeze() });
-        }
-        self.move_to(shard, reached, is_cut);
+        let (shard, shard_after) = (self.shard(), self.shard_after());
+        let move_to = |offset: &mut Offset, position: Position, keeps_turn: bool| {
+            let reached = &mut offset.positions[usize::from(shard.0)];
+            *reached = position.max(*reached);
+            offset.next_shard = if keeps_turn { shard } else { shard_after };
+        };
+        let events = page.with_offsets(&mut self.offset, |offset, event, next| {
+            move_to(offset, event.position, next.map_or(is_cut, |next| !next.starts_write));
+        });
+        move_to(&mut self.offset, reached, is_cut);
         let write_goes_on_at = is_cut.then(|| Position(reached.0 + 1).to_wire());
-        v1::SubscribeResponse { events: subscribed, write_continues: is_cut, write_goes_on_at, ..self.progress() }
+        v1::SubscribeResponse { events, write_continues: is_cut, write_goes_on_at, ..self.progress() }
     }
 
     /// A message without events. It must not be sent while an atomic write is unfinished.
@@ -200,17 +195,4 @@ impl SubscribeCursor {
     pub fn progress(&self) -> v1::SubscribeResponse {
         v1::SubscribeResponse { offset: self.offset.to_bytes(), caught_up: self.is_caught_up(), ..Default::default() }
     }
-
-    fn move_to(&mut self, shard: ShardId, position: Position, keeps_turn: bool) {
-        let reached = &mut self.offset.positions[usize::from(shard.0)];
-        *reached = position.max(*reached);
-        self.offset.next_shard = shard;
-        if !keeps_turn {
-            self.pass();
-        }
-    }
-}
-
-fn are_of_one_write(one: &(PersistenceId, StoredEvent), other: &(PersistenceId, StoredEvent)) -> bool {
-    one.1.write_first == other.1.write_first && one.0 == other.0
 }

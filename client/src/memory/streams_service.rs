@@ -160,7 +160,9 @@ impl Subscriber {
             let page = page.map_err(|error| corruption_status(&error))?;
             idle_shards = if page.is_none() { idle_shards + 1 } else { 0 };
             let (events, continues_at) = page.unwrap_or_default();
-            let message = self.cursor.advance(events, follow.after, continues_at.is_some());
+            let mut encoded = v1::EncodedShardEvents::default();
+            encoded.extend(events.iter().map(|(persistence_id, stored)| (persistence_id, stored)));
+            let message = self.cursor.advance(encoded, follow.after, continues_at.is_some());
             if !message.events.is_empty() {
                 return Ok(Some(message));
             }

@@ -243,7 +243,7 @@ impl Cursor<'_> {
             let page = reader.beginnings().await?;
             (ShardPage { beginnings: page.events, ..ShardPage::default() }, page.next, page.is_at_end)
         } else {
-            let page = reader.encoded_events(self.follow.tag.as_deref()).await?;
+            let page = reader.events(self.follow.tag.as_deref()).await?;
             let write_goes_on_at = page.is_cut.then(|| page.next.to_wire());
             (ShardPage { write_goes_on_at, ..page.events.into() }, page.next, page.is_at_end)
         };

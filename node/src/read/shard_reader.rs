@@ -60,18 +60,15 @@ impl<'a> ShardReader<'a> {
         self.read.events_max = (self.read.bytes_max / bytes).clamp(1, SHARD_PAGE_EVENTS_MAX);
     }
 
-    pub(super) async fn events(&self, tag: Option<&str>) -> Result<PositionsPage, Failure> {
-        let page = self.shard.store().read_matching(tag, self.visible.common_prefix(), self.read).await;
-        Ok(self.visible.filter(page.map_err(|error| self.visible.failure(&error))?))
-    }
-
-    /// Like [`Self::events`]. The thread that reads the events also encodes them, unless the caller's grants must filter them.
-    pub(super) async fn encoded_events(&self, tag: Option<&str>) -> Result<PositionsPage<EncodedShardEvents>, Failure> {
+    /// The thread that reads the events also encodes them, unless the caller's grants must filter them.
+    pub(super) async fn events(&self, tag: Option<&str>) -> Result<PositionsPage<EncodedShardEvents>, Failure> {
         if !self.visible.is_restricted() {
             let page = self.shard.store().read_matching_into(tag, self.visible.common_prefix(), self.read).await;
             return page.map_err(|error| self.visible.failure(&error));
         }
-        let PositionsPage { events: found, next, is_at_end, is_cut } = self.events(tag).await?;
+        let page = self.shard.store().read_matching(tag, self.visible.common_prefix(), self.read).await;
+        let PositionsPage { events: found, next, is_at_end, is_cut } =
+            self.visible.filter(page.map_err(|error| self.visible.failure(&error))?);
         let mut events = EncodedShardEvents::default();
         events.extend(found.iter().map(|found| (&found.persistence_id, &found.event)));
         Ok(PositionsPage { events, next, is_at_end, is_cut })

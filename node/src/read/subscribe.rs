@@ -7,6 +7,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use cairn_api::v1::{self, Failure};
 use cairn_api::{Subscribe, SubscribeCursor};
 use cairn_machine::{Position, Skipped};
@@ -203,15 +204,14 @@ impl Subscriber<'_> {
             ..PositionsRead::ALL
         };
         let mut reader = ShardReader::admit(self.core, shard, &self.visible, wanted, self.sink).await?;
-        reader.add_to_each_event(size_of::<v1::SubscribedEvent>() + self.cursor.offset().encoded_len());
+        reader.add_to_each_event(size_of::<Bytes>() + self.cursor.offset().encoded_len());
         let page = reader.events(tag.as_deref()).await?;
         let reached = Position(page.next.0 - 1);
         if page.is_at_end && reached < opened_at {
             return Err(rpc_error::from_store_error(&StoreError::Replaced).into());
         }
         round.is_behind |= !page.is_at_end;
-        let events = page.events.into_iter().map(|found| (found.persistence_id, found.event)).collect();
-        let message = self.cursor.advance(events, reached, page.is_cut);
+        let message = self.cursor.advance(page.events, reached, page.is_cut);
         reader.finish(&message, page.next);
         Ok(message)
     }

@@ -1,12 +1,14 @@
 //! `Streams.Subscribe`: filters, offsets, fairness, atomic writes and the end of a stream.
 
 use std::collections::BTreeSet;
+use std::slice::from_ref;
 
 use bytes::Bytes;
 use cairn_api::Offset;
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_machine::{PersistenceId, Position, Slice};
 use cairn_testkit::{Cluster, WAIT_MAX, client_of, event, eventually, reason, stored_event};
+use prost::Message;
 use tonic::{Status, Streaming};
 use uuid::Uuid;
 
@@ -34,11 +36,11 @@ fn key(event: &v1::SubscribedEvent) -> (String, u64) {
 }
 
 fn events(messages: &[v1::SubscribeResponse]) -> Vec<v1::SubscribedEvent> {
-    messages.iter().flat_map(|message| message.events.clone()).collect()
+    messages.iter().flat_map(|message| &message.events).map(|event| Message::decode(event.clone()).expect("is valid")).collect()
 }
 
 fn keys(messages: &[v1::SubscribeResponse]) -> Vec<(String, u64)> {
-    messages.iter().flat_map(|message| &message.events).map(key).collect()
+    events(messages).iter().map(key).collect()
 }
 
 fn sorted<T: Ord>(mut items: Vec<T>) -> Vec<T> {
@@ -141,7 +143,7 @@ async fn shards_interleave_but_never_inside_an_atomic_write() {
     assert_eq!(runs, [WRITE_EVENTS as usize; 10]);
     assert!(messages.iter().any(|message| message.write_continues));
     for message in &messages {
-        let is_inside = message.events.last().is_some_and(|last| !key(last).1.is_multiple_of(WRITE_EVENTS as u64));
+        let is_inside = keys(from_ref(message)).last().is_some_and(|last| !last.1.is_multiple_of(WRITE_EVENTS as u64));
         assert_eq!(message.write_continues, is_inside);
     }
     // A reader that calls again after each message sees the same order.
@@ -149,7 +151,7 @@ async fn shards_interleave_but_never_inside_an_atomic_write() {
     while resumed.len() < found.len() {
         let mut stream = open(&cluster, 1, v1::SubscribeRequest { offset, ..current() }).await.expect("opens");
         let message = next(&mut stream).await.expect("reads").expect("has a message");
-        resumed.extend(message.events.iter().map(key));
+        resumed.extend(keys(from_ref(&message)));
         offset = message.offset;
     }
     assert_eq!(resumed, found);
@@ -187,7 +189,7 @@ async fn live_stream_tails_all_shards_with_one_permit_and_resumes_on_another_nod
     let mut found = Vec::new();
     let offset = loop {
         let message = next(&mut stream).await.expect("reads").expect("is open");
-        found.extend(message.events.iter().map(key));
+        found.extend(keys(from_ref(&message)));
         if Offset::from_bytes(&message.offset).expect("is valid").positions() == [2, 1, 1, 1].map(Position) {
             break message.offset;
         }

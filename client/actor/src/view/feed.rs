@@ -76,7 +76,6 @@ pub(super) struct Running {
 }
 
 /// The result of polling a feed.
-#[expect(clippy::large_enum_variant, reason = "almost all values are events, and none is stored")]
 pub(super) enum FeedEvent {
     Events(EventGroup),
     UpdateDone,

@@ -100,9 +100,9 @@ async fn subscriptions_send_every_granted_event_and_no_other() {
             let messages: Vec<v1::SubscribeResponse> = secured.call(reader, "Streams/Subscribe", &request).await.all().await;
             for message in &messages {
                 assert_nothing_hidden(message);
-                assert!(!message.write_continues || message.events.last().unwrap().persistence_id == "x|c|1");
+                assert!(!message.write_continues || message.decoded_events().last().unwrap().unwrap().0.as_str() == "x|c|1");
             }
-            let ids = messages.into_iter().flat_map(|message| message.events).map(|event| event.persistence_id);
+            let ids = messages.iter().flat_map(|message| message.decoded_events()).map(|event| event.unwrap().0.to_string());
             assert_eq!(counted(ids.collect()), owned(visible(granted, prefix)), "{reader} subscribes to {prefix:?}");
         }
         for (tag, beginnings) in [("", false), ("tag", false), ("", true)] {

@@ -81,7 +81,8 @@ async fn content_of_a_skipped_event_needs_admin() {
             panic!("{token}")
         };
         let inline = v1::ReplayResponse::decode(short.messages[0].clone()).unwrap();
-        let streamed = [&read.events[0], subscribed.events[0].event.as_ref().unwrap()].map(stored_event);
+        let subscribed = v1::SubscribedEvent::decode(subscribed.events[0].clone()).unwrap();
+        let streamed = [&read.events[0], subscribed.event.as_ref().unwrap()].map(stored_event);
         for stored in streamed.into_iter().chain([replayed, inline].map(|page| page.events.decode().unwrap().remove(0))) {
             assert_eq!((stored.repair.skipped, stored.repair.withheld), (true, content.is_empty()), "{token}");
             assert_eq!(stored.event.payload.bytes, content, "{token}");
