@@ -6,6 +6,7 @@
 
 pub(crate) mod delete;
 mod journal_pages;
+mod journal_scan;
 pub(crate) mod prune;
 pub(crate) mod purge;
 pub(crate) mod remains;
@@ -18,7 +19,7 @@ mod usage;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cairn_api::v1::{self, Failure};
-use cairn_machine::{Event, Head, JournalSummary, SequenceNumber, Skipped};
+use cairn_machine::{Event, Head, SequenceNumber, Skipped};
 use cairn_storage::store::Replay;
 use futures::future::try_join_all;
 use tokio::time::Instant;
@@ -53,9 +54,8 @@ pub(crate) async fn catch_up(core: &Core, deadline: Instant) -> Result<(), Failu
     try_join_all(core.shards.iter().map(|shard| core.barrier_of_member(shard, deadline))).await.map(drop)
 }
 
-/// A page of the stored events that a journal had when it was listed. It skips those that were permanently deleted since.
-fn stored_events(journal: &JournalSummary, from: SequenceNumber) -> Replay {
-    let to = journal.head.highest;
+/// A page of a journal's stored events. It skips those that are permanently deleted meanwhile.
+fn stored_events(from: SequenceNumber, to: SequenceNumber) -> Replay {
     Replay {
         from,
         to,

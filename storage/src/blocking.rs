@@ -5,7 +5,7 @@
 //! Invariants
 //! - A submitted job runs exactly once, even if the caller stops waiting.
 //! - The queue is bounded. Callers wait when it is full.
-//! - With threads, a foreground job never queues behind a background job. It may still wait for an engine lock that one holds.
+//! - With threads, a foreground job never queues behind a client's read or a background job. It may still wait for an engine lock that one holds.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
@@ -17,6 +17,8 @@ pub type Job = Box<dyn FnOnce() + Send>;
 
 /// Queue capacity, in jobs.
 const QUEUE_JOBS_MAX: usize = 256;
+/// A flush, a compaction and a checkpoint transfer can run concurrently.
+const BACKGROUND_THREADS_MAX: usize = 3;
 /// Nice increment of background threads. At 5 they get about a third of the CPU time of a busy normal thread. A lower priority
 /// would let a busy neighbor delay flushes, and every thread that waits for their locks.
 #[cfg(target_os = "linux")]
@@ -27,6 +29,11 @@ const BACKGROUND_NICENESS: i32 = 5;
 pub trait Blocking: Send + Sync + 'static {
     /// Runs the job and returns when it is done.
     async fn run_boxed(&self, job: Job);
+
+    /// Like [`Blocking::run_boxed`], for a client's read. Threaded executors keep those apart, so that writes do not wait for them.
+    async fn run_boxed_read(&self, job: Job) {
+        self.run_boxed(job).await;
+    }
 
     /// Like [`Blocking::run_boxed`], for a long job that is off the read and write paths. Threaded executors run it at a lower
     /// priority.
@@ -44,6 +51,15 @@ pub trait BlockingExt: Blocking {
         F: FnOnce() -> T + Send + 'static,
     {
         outcome_of(work, |job| self.run_boxed(job))
+    }
+
+    /// Like [`BlockingExt::run`], for a client's read.
+    fn run_read<T, F>(&self, work: F) -> impl Future<Output = T> + Send
+    where
+        T: Send + 'static,
+        F: FnOnce() -> T + Send + 'static,
+    {
+        outcome_of(work, |job| self.run_boxed_read(job))
     }
 
     /// Like [`BlockingExt::run`], for bulk I/O such as flushes, compactions and checkpoints.
@@ -93,23 +109,25 @@ impl Blocking for InlineBlocking {
 
 /// Runs jobs on dedicated threads in FIFO order. The threads exit when the last handle is dropped.
 ///
-/// Background jobs have a separate pool. On Linux its threads run at a lower priority, which the threads that they spawn inherit.
+/// Reads and background jobs have separate pools. On Linux the background threads run at a lower priority, which the threads that they spawn inherit.
 #[derive(Clone, Debug)]
 pub struct ThreadBlocking {
     foreground: ThreadPool,
+    reads: ThreadPool,
     background: ThreadPool,
 }
 
 impl ThreadBlocking {
-    /// Starts `threads` foreground threads (at least one) named `name-0` and so on, and as many background threads, named
-    /// `name-b0` and so on.
+    /// Starts `threads` foreground threads (at least one) named `name-0` and so on, as many for reads (`name-r0`), and up to three
+    /// background threads (`name-b0`).
     ///
     /// # Errors
     /// If a thread cannot be spawned.
     pub fn start(name: &str, threads: usize) -> std::io::Result<Self> {
         Ok(Self {
             foreground: ThreadPool::start(&format!("{name}-"), threads, || ())?,
-            background: ThreadPool::start(&format!("{name}-b"), threads, lower_priority)?,
+            reads: ThreadPool::start(&format!("{name}-r"), threads, || ())?,
+            background: ThreadPool::start(&format!("{name}-b"), threads.min(BACKGROUND_THREADS_MAX), lower_priority)?,
         })
     }
 }
@@ -118,6 +136,10 @@ impl ThreadBlocking {
 impl Blocking for ThreadBlocking {
     async fn run_boxed(&self, job: Job) {
         self.foreground.run(job).await;
+    }
+
+    async fn run_boxed_read(&self, job: Job) {
+        self.reads.run(job).await;
     }
 
     async fn run_boxed_in_background(&self, job: Job) {
@@ -183,6 +205,15 @@ mod tests {
         let executor = ThreadBlocking::start("blocking-test", 1).expect("threads");
         let (resume, resumed) = std::sync::mpsc::channel();
         let long = executor.run_in_background(move || resumed.recv_timeout(std::time::Duration::from_secs(60)));
+        let (long, _) = tokio::join!(biased; long, executor.run(move || resume.send(())));
+        assert_eq!(long, Ok(()), "the later job was done first");
+    }
+
+    #[tokio::test]
+    async fn foreground_job_does_not_wait_for_read() {
+        let executor = ThreadBlocking::start("blocking-test", 1).expect("threads");
+        let (resume, resumed) = std::sync::mpsc::channel();
+        let long = executor.run_read(move || resumed.recv_timeout(std::time::Duration::from_secs(60)));
         let (long, _) = tokio::join!(biased; long, executor.run(move || resume.send(())));
         assert_eq!(long, Ok(()), "the later job was done first");
     }

@@ -79,6 +79,12 @@ impl HeadTable {
         self.len >= self.heads_max
     }
 
+    /// Whether this many heads would fit, judging by the size of the present ones.
+    pub(crate) fn has_room_for(&self, heads: u64) -> bool {
+        let bytes = self.bytes.checked_div(self.len).unwrap_or(SLOT_BYTES);
+        heads <= self.heads_max.min(self.bytes_max / bytes) as u64
+    }
+
     /// Prefetches the slots of the journals with these [hashes](Seeded::hashes) into the CPU cache, and returns a guess for each.
     pub(crate) fn prefetch(&self, hashes: &[u64]) -> Vec<Guess> {
         // Without comparing ids, the lookups are so short that the CPU overlaps their cache misses.

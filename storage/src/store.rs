@@ -61,8 +61,8 @@ pub use error::StoreError;
 pub use flush::FlushTotals;
 pub use generations::Generation;
 pub use read::{
-    BeginningsPage, JournalsPage, PositionedEvent, PositionedEvents, PositionsPage, PositionsRead, RepairedWrite, Replay,
-    ReplayPage, SnapshotsPage, Watermarks,
+    BeginningsPage, FirstPages, JournalsPage, PositionedEvent, PositionedEvents, PositionsPage, PositionsRead, RepairedWrite,
+    Replay, ReplayPage, SnapshotsPage, Watermarks,
 };
 pub use replacement::{ApplyPause, Replacement};
 pub use subscribers::Subscription;

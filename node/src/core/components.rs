@@ -29,9 +29,8 @@ use crate::write::forwarding::WrapRelay;
 pub use backup_replica::{BackupReplica, WrapBackupReplica};
 pub use discovery_rules::{CairnDiscovery, DiscoveryRules};
 
-/// Size of each of the state store's two thread pools. In the background pool, a flush, a compaction and a checkpoint transfer
-/// can run concurrently.
-pub(crate) const BLOCKING_THREADS: usize = 3;
+/// The state store's threads for reads, and for the lookups of writes. Most of them are busy only while they wait for the disk.
+const BLOCKING_THREADS: usize = 12;
 
 /// The injected dependencies of a node. Start from a constructor, as in `Components { network, ..Components::memory()? }`: there
 /// are more fields, for Cairn's own tests and simulation.

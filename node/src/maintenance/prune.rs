@@ -7,12 +7,14 @@
 
 use cairn_api::v1::{self, Failure, Reason};
 use cairn_machine::limits::PERSISTENCE_ID_BYTES_MAX;
-use cairn_machine::{Command, Criteria, DeleteTo, JournalSummary, SequenceNumber, Timestamp, WriterId, check_size};
+use cairn_machine::{
+    Command, Criteria, DeleteTo, JournalSummary, PersistenceId, SequenceNumber, StoredEvent, Timestamp, WriterId, check_size,
+};
 use cairn_storage::store::Replay;
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::Instant;
 
-use super::journal_pages::JournalPages;
+use super::journal_scan::JournalScan;
 use super::usage::Usage;
 use super::{Progress, catch_up, is_present_state, stored_events};
 use crate::access::Visible;
@@ -22,7 +24,7 @@ use crate::core::{Core, Shard};
 
 /// Enough for the deletions to share log entries.
 const JOURNALS_IN_FLIGHT: usize = 64;
-/// In a repeated run, most journals keep their first event.
+/// In a repeated run, most journals lose few events.
 const FIRST_PAGE_EVENTS: usize = 16;
 
 /// Why an event that is not too young remains.
@@ -78,12 +80,21 @@ impl Prune {
     }
 
     pub(crate) async fn run(&self, core: &Core, progress: &Progress) -> Result<v1::Pruned, Failure> {
-        let (mut journals, mut deleted) = (JournalPages::new(core, &self.visible), Usage::default());
+        let (mut journals, mut deleted) = (JournalScan::new(core, &self.visible).await?, Usage::default());
         let mut pruned = v1::Pruned { before_micros: self.before.0, ..v1::Pruned::default() };
-        while let Some((shard, page)) = journals.next_page().await? {
+        let oldest = Replay { events_max: 1, ..stored_events(SequenceNumber(1), SequenceNumber::MAX) };
+        while let Some((shard, mut page)) = journals.next_page(oldest, Vec::<StoredEvent>::with_capacity).await? {
+            let scanned = page.len();
+            page.retain(|(_, page)| page.events.first().map_or(page.next.is_some(), |oldest| !self.is_young(oldest)));
+            pruned.journals += (scanned - page.len()) as u64;
+            progress.add((scanned - page.len()) as u64, 0);
+            if page.is_empty() {
+                continue;
+            }
             catch_up(core, Instant::now() + core.settings.request_deadline()).await?;
             let groups = if self.request.ignore_consumers { Unacknowledged::default() } else { Unacknowledged::read(core)? };
-            let cuts = futures::stream::iter(page).map(|journal| self.prune(core, shard, journal, &groups, progress));
+            let cuts = futures::stream::iter(Vec::from_iter(page.into_iter().map(|(id, _)| id)))
+                .map(|id| self.prune(core, shard, id, &groups, progress));
             let mut cuts = cuts.buffer_unordered(JOURNALS_IN_FLIGHT);
             while let Some(Cut { usage, kept_for, .. }) = cuts.try_next().await? {
                 deleted.add(usage.of_one_journal());
@@ -97,14 +108,20 @@ impl Prune {
         Ok(v1::Pruned { deleted: Some(deleted.named(String::new())), ..pruned })
     }
 
+    fn is_young(&self, stored: &StoredEvent) -> bool {
+        stored.timestamp.is_known() && stored.timestamp >= self.before
+    }
+
     async fn prune(
         &self,
         core: &Core,
         shard: &Shard,
-        journal: JournalSummary,
+        persistence_id: PersistenceId,
         groups: &Unacknowledged,
         progress: &Progress,
     ) -> Result<Cut, Failure> {
+        let head = shard.store().head(&persistence_id).await.map_err(|error| self.visible.failure(&error))?;
+        let Some(journal) = head.map(|head| JournalSummary { persistence_id, head }) else { return Ok(Cut::default()) };
         let cut = self.find_cut(core, shard, &journal, groups, progress).await?;
         if cut.usage.events > 0 && !self.request.dry_run {
             let (persistence_id, writer) = (journal.persistence_id, WriterId::default());
@@ -144,7 +161,7 @@ impl Prune {
         let awaited = groups.of_journal(id, shard.id);
         // The cut is the whole writes so far, and `seen` adds the start of the current one.
         let (mut cut, mut seen) = (Cut::default(), Cut::default());
-        let mut read = Replay { events_max: FIRST_PAGE_EVENTS, ..stored_events(journal, SequenceNumber(1)) };
+        let mut read = Replay { events_max: FIRST_PAGE_EVENTS, ..stored_events(SequenceNumber(1), journal.head.highest) };
         loop {
             core.limits.read_budgets.follows.wait().await;
             let page = store.read_events(id, read).await.map_err(failed)?;
@@ -154,12 +171,11 @@ impl Prune {
                 if stored.write_first > seen.to {
                     cut = Cut { ..seen };
                 }
-                let is_dated = stored.timestamp.is_known();
-                if is_dated && stored.timestamp >= self.before {
+                if self.is_young(stored) {
                     return Ok(cut);
                 } else if is_present_state(&journal.head, &stored.event) && !stored.deleted {
                     return Ok(Cut { kept_for: Some(KeptFor::State), ..cut });
-                } else if !is_dated && !self.request.include_undated {
+                } else if !stored.timestamp.is_known() && !self.request.include_undated {
                     return Ok(Cut { kept_for: Some(KeptFor::UnknownTime), ..cut });
                 } else if stored.event.sequence_number > covered_to {
                     return Ok(Cut { kept_for: Some(KeptFor::Snapshot), ..cut });
@@ -170,7 +186,7 @@ impl Prune {
                 seen.usage.add(Usage::of(stored));
             }
             let Some(next) = page.next else { return Ok(seen) };
-            read = stored_events(journal, next);
+            read = stored_events(next, journal.head.highest);
         }
     }
 }

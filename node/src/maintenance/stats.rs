@@ -1,11 +1,14 @@
 //! `Maintenance.Stats`: counts the stored events by entity type, tag or manifest.
 
+use std::cmp::Reverse;
+
 use cairn_api::v1::stats_request::By;
 use cairn_api::v1::{self, Failure};
-use cairn_machine::{JournalSummary, PersistenceId, ReplaySink, SequenceNumber, StoredEvent, StoredWrite};
+use cairn_machine::{PersistenceId, ReplaySink, SequenceNumber, StoredEvent, StoredWrite};
+use cairn_storage::store::ReplayPage;
 use futures::{StreamExt, TryStreamExt};
 
-use super::journal_pages::JournalPages;
+use super::journal_scan::JournalScan;
 use super::usage::{ByName, Usage};
 use super::{Progress, stored_events};
 use crate::access::Visible;
@@ -56,25 +59,38 @@ pub(crate) async fn scan(
     progress: &Progress,
 ) -> Result<v1::Stats, Failure> {
     let separator = if separator.is_empty() { "|" } else { separator };
-    let (mut journals, mut total, mut largest) = (JournalPages::new(core, visible), Tally::new(by), Vec::<v1::Usage>::new());
-    while let Some((shard, page)) = journals.next_page().await? {
-        let tallies = futures::stream::iter(page).map(|journal| tally(core, shard, visible, journal, by, progress));
-        let mut tallies = tallies.buffered(JOURNALS_IN_FLIGHT);
-        while let Some((id, Tally { all, groups, .. })) = tallies.try_next().await? {
-            let all = all.of_one_journal();
-            if all.events == 0 {
-                continue;
+    let (mut total, mut largest) = (Tally::new(by), Vec::<v1::Usage>::new());
+    let mut add_journal = |id: PersistenceId, Tally { all, groups, .. }| {
+        let all = all.of_one_journal();
+        progress.add(1, 0);
+        if all.events == 0 {
+            return;
+        }
+        total.all.add(all);
+        total.groups.merge(groups, Usage::of_one_journal);
+        if by == By::EntityType {
+            total.groups.add(id.as_str().split_once(separator).map_or("", |(entity_type, _)| entity_type), all);
+        }
+        let rank =
+            largest.partition_point(|other| (Reverse(other.bytes), other.name.as_str()) < (Reverse(all.bytes), id.as_str()));
+        if rank < LARGEST_JOURNALS {
+            largest.truncate(LARGEST_JOURNALS - 1);
+            largest.insert(rank, all.named(id.to_string()));
+        }
+    };
+    let mut journals = JournalScan::new(core, visible).await?;
+    while let Some((shard, pages)) = journals.next_page(stored_events(SequenceNumber(1), SequenceNumber::MAX), sink(by)).await? {
+        let mut unfinished = Vec::new();
+        for (id, page) in pages {
+            progress.add(0, page.events.all.events);
+            match page.next {
+                None => add_journal(id, page.events),
+                Some(_) => unfinished.push(tally_rest(core, shard, visible, id, page, progress)),
             }
-            total.all.add(all);
-            total.groups.merge(groups, Usage::of_one_journal);
-            if by == By::EntityType {
-                total.groups.add(id.as_str().split_once(separator).map_or("", |(entity_type, _)| entity_type), all);
-            }
-            let rank = largest.partition_point(|other| other.bytes >= all.bytes);
-            if rank < LARGEST_JOURNALS {
-                largest.truncate(LARGEST_JOURNALS - 1);
-                largest.insert(rank, all.named(id.to_string()));
-            }
+        }
+        let mut tallies = futures::stream::iter(unfinished).buffered(JOURNALS_IN_FLIGHT);
+        while let Some((id, tally)) = tallies.try_next().await? {
+            add_journal(id, tally);
         }
     }
     let (is_approximate, groups) = (total.groups.has_forgotten, total.groups.largest_first());
@@ -87,31 +103,33 @@ pub(crate) async fn scan(
     })
 }
 
-async fn tally(
-    core: &Core,
-    shard: &Shard,
-    visible: &Visible,
-    journal: JournalSummary,
-    by: By,
-    progress: &Progress,
-) -> Result<(PersistenceId, Tally), Failure> {
-    let sink: fn(usize) -> Tally = match by {
+fn sink(by: By) -> fn(usize) -> Tally {
+    match by {
         By::EntityType => |_| Tally::new(By::EntityType),
         By::Tag => |_| Tally::new(By::Tag),
         By::Manifest => |_| Tally::new(By::Manifest),
-    };
-    let (mut tally, mut next) = (sink(0), (journal.head.highest > journal.head.removed_to).then_some(SequenceNumber(1)));
+    }
+}
+
+/// Adds a journal's other pages to its first. It ends with the events that the second page finds, however fast the journal grows.
+async fn tally_rest(
+    core: &Core,
+    shard: &Shard,
+    visible: &Visible,
+    id: PersistenceId,
+    ReplayPage { events: mut tally, mut next, .. }: ReplayPage<Tally>,
+    progress: &Progress,
+) -> Result<(PersistenceId, Tally), Failure> {
+    let mut to = SequenceNumber::MAX;
     while let Some(from) = next {
-        // Not the budget of the replays, because recoveries must not wait behind a scan.
         core.limits.read_budgets.follows.wait().await;
-        let page = shard.store().read_listed_into(&journal, stored_events(&journal, from), sink).await;
+        let page = shard.store().read_events_into(&id, stored_events(from, to), sink(tally.by)).await;
         let page = page.map_err(|error| visible.failure(&error))?;
         core.limits.read_budgets.follows.count(&(), page.events.all.events as usize);
         progress.add(0, page.events.all.events);
         tally.all.add(page.events.all);
         tally.groups.merge(page.events.groups, |usage| usage);
-        next = page.next;
+        (next, to) = (page.next, to.min(page.watermarks.highest));
     }
-    progress.add(1, 0);
-    Ok((journal.persistence_id, tally))
+    Ok((id, tally))
 }

@@ -22,7 +22,7 @@ use tracing::Instrument;
 
 use super::recovery_progress::Recovery;
 use crate::backup;
-use crate::core::components::{BLOCKING_THREADS, Components, WrapBackupReplica};
+use crate::core::components::{Components, WrapBackupReplica};
 use crate::core::{CoreSlot, Shard};
 use crate::data_dir::owner::{self, Marks};
 use crate::data_dir::{cluster_name, founders, log_dir, peer_hints, quarantine};
@@ -98,8 +98,8 @@ pub(crate) async fn open(opening: Opening<'_>, peer_port: Acceptor, mut random: 
     serve_peers(peer_port, &groups, &founders, &opening);
     release_log_pins(settings, &log, &groups, resources);
 
-    // A cold read by position can take seconds, so one thread is reserved for the lookups that writes wait for.
-    let [flush, position, backfill] = [1, BLOCKING_THREADS - 1, 1].map(|permits| Arc::new(Semaphore::new(permits)));
+    // Each of these keeps a core busy, however many shards there are.
+    let [flush, position, backfill] = [1, 2, 1].map(|permits| Arc::new(Semaphore::new(permits)));
     let permits = StorePermits { flush, position, backfill };
     let known_peers = peer_hints::read(&*components.fs, opening.dir).await;
     let quarantined = Arc::default();

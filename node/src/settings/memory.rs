@@ -8,9 +8,9 @@ use super::Settings;
 const MIB: usize = 1024 * 1024;
 /// The smallest `memory.store_bytes`.
 pub(super) const STORE_BYTES_MIN: usize = 16 * MIB;
-/// Bounds of the budget that is derived from the machine. Below the lower one, the sizes in `storage` already take as much. Above
-/// the upper one, the page cache makes better use of the memory.
-const AUTOMATIC_BYTES: std::ops::RangeInclusive<usize> = 128 * MIB..=1024 * MIB;
+/// Bounds of the budget that is derived from the machine. Below the lower one, the sizes in `storage` already take as much. The upper
+/// one holds the heads of about 20 million journals.
+const AUTOMATIC_BYTES: std::ops::RangeInclusive<usize> = 128 * MIB..=8 * 1024 * MIB;
 /// A shard has one active memtable and up to two that wait for their flush.
 const MEMTABLES_PER_SHARD: usize = 3;
 /// Bounds of a derived memtable size. Smaller ones leave many small files, and larger ones make a restart replay too much of the
@@ -38,7 +38,7 @@ pub struct MemorySettings {
     /// Default: none, which uses the sizes in `storage`. `cairn node` derives one from the machine's memory.
     pub store_bytes: Option<usize>,
     /// The memory that the process may use, in bytes. It is not read from a file. Without `store_bytes`, the budget becomes an
-    /// eighth of it and at most 1 GiB, provided that this is more than the default sizes take. Default: none.
+    /// eighth of it and at most 8 GiB, provided that this is more than the default sizes take. Default: none.
     #[serde(skip)]
     pub available_bytes: Option<u64>,
 }
@@ -154,11 +154,12 @@ mod tests {
             memory.budget_bytes.map(|_| sizes(&settings))
         };
         assert_eq!(automatic(GIB, 1), Some((21, 16, Some(26))));
-        assert_eq!(automatic(u64::MAX, 1), Some((128, 128, Some(384))));
+        assert_eq!(automatic(8 * GIB, 1), Some((128, 128, Some(384))));
+        assert_eq!(automatic(u64::MAX, 1), Some((128, 1024, Some(6656))));
         assert_eq!(automatic(GIB / 2, 2), None);
         assert_eq!(automatic(GIB, 2), Some((10, 16, Some(13))));
         assert_eq!(automatic(4 * GIB, 2), Some((42, 64, Some(53))));
-        assert_eq!(automatic(u64::MAX, 2), Some((64, 128, Some(192))));
+        assert_eq!(automatic(8 * GIB, 2), Some((64, 128, Some(192))));
         assert_eq!(automatic(4 * GIB, 16), None);
         assert_eq!(automatic(8 * GIB, 16), Some((8, 128, Some(24))));
         assert_eq!(automatic(8 * GIB, 64), None);

@@ -38,6 +38,11 @@ const FEW_SNAPSHOTS_MAX: u32 = 64;
 /// shadows so many rows that each would cost its own scan.
 const EXACT_SCANS_MAX: u32 = 64;
 
+/// Heads are loaded by up to this many threads, because each lookup may wait for the disk.
+const HEAD_PARTS_MAX: usize = 8;
+/// Fewer cached lookups take less time than waking another thread.
+const PART_HEADS_MIN: usize = 16;
+
 /// A lookup that a batch may need and that memory cannot serve.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lookup {
@@ -142,6 +147,11 @@ impl Loaded {
             }
         }
         Ok(self)
+    }
+
+    /// Adds the heads that a [part](Plan::split_heads) of the plan has loaded.
+    pub(crate) fn add_heads(&mut self, part: Self) {
+        self.heads.extend(part.heads);
     }
 
     /// The heads that were loaded from the engine.
@@ -259,6 +269,14 @@ impl Plan {
     /// Whether the batch can be decided now.
     pub(crate) fn is_ready(&self) -> bool {
         self.missing.is_empty()
+    }
+
+    /// Moves most of the heads to other plans, if they are many. All can be loaded concurrently.
+    pub(crate) fn split_heads(&mut self) -> Vec<Self> {
+        let heads = self.missing.iter().take_while(|wanted| matches!(wanted, Lookup::Head(_))).count();
+        let parts = (heads / PART_HEADS_MIN).min(HEAD_PARTS_MAX);
+        let part = |_| Self { missing: (0..heads / parts).filter_map(|_| self.missing.pop_first()).collect(), ..Self::default() };
+        (1..parts).map(part).collect()
     }
 }
 

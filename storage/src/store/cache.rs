@@ -3,6 +3,7 @@
 //! Invariant: the caches are dropped with their generation. On a replica that had diverged, the same journal id may have belonged
 //! to another journal.
 
+mod blocks;
 pub(super) mod chunk;
 mod heads;
 pub(super) mod journal;
@@ -13,6 +14,7 @@ use cairn_machine::{PersistenceId, SequenceNumber, Slice};
 use super::read::Watermarks;
 use super::read::changed::SortedRuns;
 use crate::seeded::Seeded;
+use blocks::BlockCache;
 use chunk::ChunkCache;
 use heads::RecentHeads;
 use journal::JournalCache;
@@ -25,6 +27,7 @@ pub(super) const SLICES_CACHED_MAX: u64 = 1024 * 1024;
 
 /// The read caches of one generation.
 pub(crate) struct Caches {
+    pub(crate) blocks: BlockCache,
     pub(crate) chunks: ChunkCache,
     pub(crate) heads: RecentHeads,
     pub(crate) names: JournalCache<PersistenceId, NAMES_CACHED_MAX>,
@@ -36,9 +39,11 @@ pub(crate) struct Caches {
 }
 
 impl Caches {
-    pub(crate) fn new(seed: Seeded, chunk_bytes_max: usize) -> Self {
+    /// Blocks and chunks share `bytes_max`.
+    pub(crate) fn new(seed: Seeded, bytes_max: usize) -> Self {
         Self {
-            chunks: ChunkCache::new(seed, chunk_bytes_max),
+            blocks: BlockCache::new(bytes_max / 2),
+            chunks: ChunkCache::new(seed, bytes_max / 2),
             heads: RecentHeads::new(seed),
             names: JournalCache::new(),
             watermarks: JournalCache::new(),

@@ -8,6 +8,7 @@ mod backward;
 mod beginnings;
 pub(super) mod changed;
 mod events;
+mod first_pages;
 mod journals;
 mod positions;
 pub(super) mod queue;
@@ -21,6 +22,7 @@ use cairn_machine::{Head, PersistenceId, Position, SequenceNumber, StoredEvent};
 
 pub use beginnings::BeginningsPage;
 pub use events::{Replay, ReplayPage, Watermarks};
+pub use first_pages::FirstPages;
 pub use journals::JournalsPage;
 pub(super) use positions::blocks::read_entries;
 pub use positions::{PositionedEvent, PositionedEvents, PositionsPage, PositionsRead};

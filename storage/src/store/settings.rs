@@ -18,7 +18,7 @@ pub struct StoreSettings {
     /// The number of journal heads kept in memory, so that active journals need no engine read. Heads with unflushed changes stay
     /// beyond it, and then count toward the size of their memtable.
     pub cached_heads_max: usize,
-    /// The size in bytes of the chunk cache for reads by position. It is used only while flushed data is being read.
+    /// The size in bytes of the caches of chunks and blocks, for reads by position. They are used only while flushed data is being read.
     pub chunk_cache_bytes_max: usize,
     /// The maximum number of concurrent journal subscriptions.
     pub subscriptions_max: usize,

@@ -1,11 +1,12 @@
 //! The deletion watermarks of all journals, in at most 8 bytes each. With them, a read by position needs no heads.
 //!
 //! Apply keeps the table current. The journals from before the generation was opened are added by a scan of their heads.
+//! If the head table has room for all heads, the scan fills that too, so that the first recoveries and writes need no lookups.
 
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use cairn_machine::{Head, JournalId, SequenceNumber};
+use cairn_machine::{Head, JournalId, PersistenceId, SequenceNumber};
 
 use super::{Inner, StoreError, Watermarks};
 use crate::blocking::BlockingExt;
@@ -20,8 +21,8 @@ const IS_SET: u64 = 1 << 63;
 const NEEDS_HEAD: u64 = u64::MAX;
 const NUMBER_BITS: u32 = 31;
 const NUMBER_MAX: u64 = (1 << NUMBER_BITS) - 1;
-/// Row and byte limits of one scan over the heads.
-const HEAD_ROWS: usize = 4096;
+/// Row and byte limits of one scan over the heads. Apply waits while its result is added.
+const HEAD_ROWS: usize = 1024;
 const HEAD_BYTES: usize = 4 * 1024 * 1024;
 
 /// The table of one generation.
@@ -71,8 +72,8 @@ impl WatermarkTable {
         &mut self.pages[page].get_or_insert_with(|| Box::new([0; PAGE_SLOTS]))[index]
     }
 
-    fn add_scanned(&mut self, (slots, next_key): Scanned) {
-        for (journal, scanned) in slots {
+    fn add_scanned(&mut self, heads: &[(PersistenceId, Head)], next_key: Option<Bytes>) {
+        for (journal, scanned) in heads.iter().filter_map(|(_, head)| Some((head.journal, encode(head)?))) {
             // What apply has set is newer.
             let slot = self.slot(journal);
             *slot = if *slot == 0 { scanned } else { *slot };
@@ -102,23 +103,29 @@ fn encode(head: &Head) -> Option<u64> {
     (head.deleted_to.0 > 0 || head.revisions > 0).then_some(IS_SET | head.deleted_to.0 << NUMBER_BITS | head.removed_to.0)
 }
 
-/// The slots that are not empty, and the key at which the scan continues.
-type Scanned = (Vec<(JournalId, u64)>, Option<Bytes>);
+/// Some heads, and the key at which the scan continues.
+type Scanned = (Vec<(PersistenceId, Head)>, Option<Bytes>);
 
 /// Scans the next heads. Returns false if there is nothing to do for now.
 pub(super) async fn scan_step(weak: &Weak<Inner>) -> bool {
     let Some(inner) = weak.upgrade().filter(|inner| inner.check().is_ok()) else { return false };
-    let (keyspace, from) = {
+    let (keyspace, from, flushed) = {
         let state = inner.state();
         let Some(from) = state.watermarks.next_key.clone() else { return false };
-        (Arc::clone(&state.keyspace), from)
+        (Arc::clone(&state.keyspace), from, state.flushed)
     };
     let source = Arc::clone(&keyspace);
     let scanned = inner.blocking.run_in_background(move || scan(&*source, &from)).await;
-    let Ok(scanned) = scanned.inspect_err(|error| inner.report_background_error(&keyspace, error)) else { return false };
+    let Ok((heads, next_key)) = scanned.inspect_err(|error| inner.report_background_error(&keyspace, error)) else {
+        return false;
+    };
     let mut state = inner.state_mut();
     if Arc::ptr_eq(&state.keyspace, &keyspace) {
-        state.watermarks.add_scanned(scanned);
+        state.watermarks.add_scanned(&heads, next_key);
+        // A changed head stays in the head table until it is flushed. So one that is not there is current, unless a flush has ended.
+        if state.flushed == flushed && state.heads.has_room_for(state.shard().next_journal.0) {
+            heads.iter().for_each(|(persistence_id, head)| state.cache_head(persistence_id, head));
+        }
     }
     true
 }
@@ -126,12 +133,11 @@ pub(super) async fn scan_step(weak: &Weak<Inner>) -> bool {
 fn scan(keyspace: &dyn Keyspace, from: &[u8]) -> Result<Scanned, StoreError> {
     let end = Family::Head.end();
     let scan = Scan::ascending(from, &end, HEAD_ROWS, HEAD_BYTES);
-    let (rows, mut slots) = (keyspace.scan(scan)?, Vec::new());
-    for (_, value) in &rows {
-        let head = head::decode(value)?;
-        slots.extend(encode(&head).map(|slot| (head.journal, slot)));
+    let (rows, mut heads) = (keyspace.scan(scan)?, Vec::new());
+    for (key, value) in &rows {
+        heads.push((head::decode_key(key)?, head::decode(value)?));
     }
-    Ok((slots, rows.last().filter(|_| scan.is_full(&rows)).map(|(last, _)| keys::after(last))))
+    Ok((heads, rows.last().filter(|_| scan.is_full(&rows)).map(|(last, _)| keys::after(last))))
 }
 
 #[cfg(test)]
@@ -160,11 +166,11 @@ mod tests {
     #[test]
     fn scan_never_undoes_a_change_that_overtook_it() {
         let mut table = WatermarkTable::new(JournalId(5));
-        let scanned = Vec::from_iter((1..=3).map(|journal| (JournalId(journal), encode(&head(journal, 7, 0)).expect("is set"))));
+        let scanned = [1, 2, 3].map(|journal| (PersistenceId::new(journal.to_string()).expect("is valid"), head(journal, 7, 0)));
         table.update(&head(1, 9, 8));
         table.update(&Head { revisions: 1, ..head(2, 0, 0) });
         assert_eq!([1, 2, 3, 4, 5].map(|journal| get(&table, journal)), [Some((9, 8)), Some((0, 0)), None, None, Some((0, 0))]);
-        table.add_scanned((scanned, None));
+        table.add_scanned(&scanned, None);
         assert_eq!([1, 2, 3, 4].map(|journal| get(&table, journal)), [Some((9, 8)), Some((0, 0)), Some((7, 0)), Some((0, 0))]);
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use cairn_machine::{Batch, Command, Decision, Reply};
+use futures::future::{try_join, try_join_all};
 
 use super::observer::AppliedEntry;
 use super::{ApplyView, Loaded, Plan, plan};
@@ -65,7 +66,7 @@ impl Inner {
         let commands = batch.map_or(&[][..], |batch| &batch.commands);
         let hashes = Seeded(self.settings.hash_seed).hashes(commands.iter().map(Command::persistence_id));
         let (decisions, state_hash) = loop {
-            let (plan, keyspace) = {
+            let (mut plan, keyspace) = {
                 let mut state = self.state_mut();
                 check_order(state.meta.applied, entry)?;
                 // Prefetch again after waiting for the engine: the CPU cache is cold, and heads may have been evicted.
@@ -77,8 +78,14 @@ impl Inner {
                 }
                 (plan, Arc::clone(&state.keyspace))
             };
-            let lookups = self.lookups.clone();
-            loaded = self.blocking.run(move || loaded.load(&*keyspace, plan, &lookups)).await?;
+            let load = |loaded: Loaded, plan| {
+                let (keyspace, lookups) = (Arc::clone(&keyspace), self.lookups.clone());
+                self.blocking.run(move || loaded.load(&*keyspace, plan, &lookups))
+            };
+            let parts = try_join_all(plan.split_heads().into_iter().map(|part| load(Loaded::default(), part)));
+            let (rest, parts) = try_join(load(loaded, plan), parts).await?;
+            loaded = rest;
+            parts.into_iter().for_each(|part| loaded.add_heads(part));
         };
         // The state lock is released, so the observer may read the store.
         if let Some(observer) = &self.settings.applied {

@@ -7,14 +7,12 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use cairn_machine::{
-    Head, JournalSummary, PersistenceId, Position, Repair, ReplaySink, SequenceNumber, Skipped, StoredEvent, StoredWrite,
-};
+use cairn_machine::{Head, PersistenceId, Position, Repair, ReplaySink, SequenceNumber, Skipped, StoredEvent, StoredWrite};
 
 use super::queue::Size;
 use super::revisions::Repairs;
 use super::{OVERHEAD_BYTES, after, known_head, overflows, weight};
-use crate::engine::{Keyspace, Scan};
+use crate::engine::{Keyspace, Row, Scan};
 use crate::keys::chunk;
 use crate::store::apply::read_head;
 use crate::store::state::State;
@@ -128,38 +126,11 @@ impl ShardStore {
         replay: Replay,
         expecting: fn(usize) -> Events,
     ) -> Result<ReplayPage<Events>, StoreError> {
-        self.read_page(persistence_id, None, replay, expecting).await
-    }
-
-    /// Like [`ShardStore::read_events_into`], but uses the listed head instead of reading it from the engine. For counting only: an
-    /// event that was deleted or replaced since the listing may be returned, and may be blank.
-    ///
-    /// # Errors
-    /// As for [`ShardStore::read_events`].
-    pub async fn read_listed_into<Events: ReplaySink + Send + 'static>(
-        &self,
-        journal: &JournalSummary,
-        replay: Replay,
-        expecting: fn(usize) -> Events,
-    ) -> Result<ReplayPage<Events>, StoreError> {
-        self.read_page(&journal.persistence_id, Some(&journal.head), replay, expecting).await
-    }
-
-    async fn read_page<Events: ReplaySink + Send + 'static>(
-        &self,
-        persistence_id: &PersistenceId,
-        mut listed: Option<&Head>,
-        replay: Replay,
-        expecting: fn(usize) -> Events,
-    ) -> Result<ReplayPage<Events>, StoreError> {
         let inner = &*self.inner;
         loop {
             let mut removed_to = SequenceNumber(0);
             let _reader = inner.readers.enter();
-            let mut memory = inner.replay_memory(persistence_id, replay);
-            if let Some(head) = listed.take().filter(|_| memory.head.is_none()) {
-                (memory.head, memory.repairs) = (Some(head.clone()), Repairs::flushed(&memory.keyspace, head));
-            }
+            let memory = inner.replay_memory(persistence_id, replay);
             let what = match inner.read_events(memory, persistence_id, replay, expecting, &mut removed_to).await {
                 Err(StoreError::Corrupt { what }) => what,
                 outcome => return outcome.map_err(|error| inner.record_error(error)),
@@ -184,11 +155,33 @@ pub(super) struct Memory {
 impl Memory {
     /// Everything but the writes.
     pub(super) fn new(state: &State, persistence_id: &PersistenceId) -> Self {
-        let head = known_head(state, persistence_id);
+        Self::of_head(state, known_head(state, persistence_id))
+    }
+
+    pub(super) fn of_head(state: &State, head: Option<Head>) -> Self {
         let previous = head.as_ref().and_then(|head| state.previous(head.journal));
         let repairs = head.as_ref().and_then(|head| Repairs::new(state, head.journal, head.repaired_to));
         let (has_all_heads, keyspace) = (state.has_all_heads(), Arc::clone(&state.keyspace));
         Self { head, has_all_heads, writes: Vec::new(), previous, keyspace, repairs }
+    }
+
+    /// Adds the writes that a page of `replay` may need.
+    pub(super) fn with_writes(mut self, state: &State, replay: Replay) -> Self {
+        let Some(head) = &self.head else { return self };
+        let start = start(replay, replay.captured.unwrap_or_else(|| Watermarks::from(head)));
+        let mut bytes = 0;
+        for (arena, chain) in state.chains(head.journal) {
+            for write in arena.forward_from(chain, start) {
+                // Include the first write after `to`, which proves that nothing before it is missing.
+                let is_behind = self.writes.last().is_some_and(|last: &StoredWrite| last.first > replay.to);
+                if self.writes.len() > replay.events_max || bytes > replay.bytes_max || is_behind {
+                    return self;
+                }
+                bytes += write.body.len();
+                self.writes.push(write.clone());
+            }
+        }
+        self
     }
 }
 
@@ -246,7 +239,7 @@ impl Inner {
         *removed_to = head.removed_to;
         let watermarks = replay.captured.unwrap_or_else(|| Watermarks::from(&head));
         let mut page = Page { repairs: memory.repairs, ..Page::new(replay, watermarks, expecting) };
-        if page.start > page.end || replay.events_max == 0 {
+        if page.is_empty_range() {
             return Ok(page.into_page(None));
         }
         if head.removed_to > watermarks.removed_to && page.start <= head.removed_to {
@@ -263,32 +256,12 @@ impl Inner {
                 })
                 .await?;
         }
-        for write in chunk::prefetched(&memory.writes) {
-            if page.push(write)?.is_break() {
-                break;
-            }
-        }
-        page.finish()
+        page.finish_with(&memory.writes)
     }
 
     fn replay_memory(&self, persistence_id: &PersistenceId, replay: Replay) -> Memory {
         let state = self.state();
-        let mut memory = Memory::new(&state, persistence_id);
-        let Some(head) = &memory.head else { return memory };
-        let start = start(replay, replay.captured.unwrap_or_else(|| Watermarks::from(head)));
-        let mut bytes = 0;
-        for (arena, chain) in state.chains(head.journal) {
-            for write in arena.forward_from(chain, start) {
-                // Include the first write after `to`, which proves that nothing before it is missing.
-                let is_behind = memory.writes.last().is_some_and(|last: &StoredWrite| last.first > replay.to);
-                if memory.writes.len() > replay.events_max || bytes > replay.bytes_max || is_behind {
-                    return memory;
-                }
-                bytes += write.body.len();
-                memory.writes.push(write.clone());
-            }
-        }
-        memory
+        Memory::new(&state, persistence_id).with_writes(&state, replay)
     }
 }
 
@@ -306,19 +279,7 @@ fn scan(
         let rows = keyspace.scan(Scan::ascending(&start, &end, CHUNK_ROWS, CHUNK_BYTES.min(page.bytes_left())))?;
         let Some((last, _)) = rows.last() else { return Ok(()) };
         from = after(chunk::decode_key(last)?.last);
-        for (_, value) in &rows {
-            for write in chunk::writes(value)? {
-                let write = write?;
-                // A concurrent flush may have added writes that the in-memory part already covers.
-                if write.last < page.start || write.first > to {
-                    continue;
-                }
-                if page.push(&write)?.is_break() {
-                    return Ok(());
-                }
-            }
-        }
-        if from > to {
+        if page.push_chunks(&rows, to)?.is_break() || from > to {
             return Ok(());
         }
     }
@@ -330,7 +291,7 @@ pub(super) fn start(replay: Replay, watermarks: Watermarks) -> SequenceNumber {
 }
 
 /// A replay page under construction.
-struct Page<Events> {
+pub(super) struct Page<Events> {
     replay: Replay,
     watermarks: Watermarks,
     /// The first sequence number to return.
@@ -353,7 +314,7 @@ struct Page<Events> {
 }
 
 impl<Events: ReplaySink> Page<Events> {
-    fn new(replay: Replay, watermarks: Watermarks, expecting: fn(usize) -> Events) -> Self {
+    pub(super) fn new(replay: Replay, watermarks: Watermarks, expecting: fn(usize) -> Events) -> Self {
         let (start, end) = (start(replay, watermarks), replay.to.min(watermarks.highest));
         let numbers = usize::try_from(after(end).0.saturating_sub(start.0)).unwrap_or(usize::MAX);
         Self {
@@ -375,12 +336,30 @@ impl<Events: ReplaySink> Page<Events> {
         }
     }
 
+    pub(super) fn is_empty_range(&self) -> bool {
+        self.start > self.end || self.replay.events_max == 0
+    }
+
     fn size(&self) -> Size {
         if self.end.0 - self.start.0 < SMALL_EVENTS_MAX { Size::Small } else { Size::Large }
     }
 
     fn bytes_left(&self) -> usize {
         self.replay.bytes_max.saturating_sub(self.bytes).max(1)
+    }
+
+    /// Adds the writes up to `to` of the journal's next chunks.
+    pub(super) fn push_chunks(&mut self, rows: &[Row], to: SequenceNumber) -> Result<ControlFlow<()>, StoreError> {
+        for (_, value) in rows {
+            for write in chunk::writes(value)? {
+                let write = write?;
+                // A concurrent flush may have added writes that the in-memory part already covers.
+                if write.last >= self.start && write.first <= to && self.push(&write)?.is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+            }
+        }
+        Ok(ControlFlow::Continue(()))
     }
 
     /// Adds the journal's next write.
@@ -473,12 +452,17 @@ impl<Events: ReplaySink> Page<Events> {
         self.count >= self.replay.events_max || self.bytes >= self.replay.bytes_max.max(1)
     }
 
-    fn into_page(self, next: Option<SequenceNumber>) -> ReplayPage<Events> {
+    pub(super) fn into_page(self, next: Option<SequenceNumber>) -> ReplayPage<Events> {
         ReplayPage { events: self.events, next, cut_at: self.cut_at, watermarks: self.watermarks }
     }
 
-    /// Returns the page, or an error if the writes seen do not reach its end.
-    fn finish(self) -> Result<ReplayPage<Events>, StoreError> {
+    /// Adds the writes in memory. Returns the page, or an error if the writes seen do not reach its end.
+    pub(super) fn finish_with(mut self, writes: &[StoredWrite]) -> Result<ReplayPage<Events>, StoreError> {
+        for write in chunk::prefetched(writes) {
+            if self.push(write)?.is_break() {
+                break;
+            }
+        }
         let is_whole = self.is_done || self.linked_to == Some(self.watermarks.highest);
         if is_whole {
             let next = self.next;
@@ -496,7 +480,7 @@ impl<Events: ReplaySink> Page<Events> {
 mod tests {
     use super::*;
     use crate::store::StoreSettings;
-    use crate::store::tests::harness::{Backend, Harness, RawWriteSink, delete, event, id, replay_from, small, uncached};
+    use crate::store::tests::harness::{Backend, Harness, RawWriteSink, delete, event, id, replay_from, small};
 
     #[tokio::test]
     async fn write_is_passed_raw_unless_limit_or_deletion_splits_it() {
@@ -523,24 +507,6 @@ mod tests {
         assert_eq!(read(Replay { events_max: 9, ..replay_from(21) }).await, (9, 0, Some(30)));
         assert_eq!(read(Replay { events_max: 19, to: SequenceNumber(29), ..replay_from(11) }).await, (19, 1, None));
         assert_eq!(read(Replay { bytes_max: 1, ..replay_from(11) }).await, (1, 0, Some(12)));
-    }
-
-    #[tokio::test]
-    async fn listed_head_has_the_repairs_and_gives_way_to_a_later_deletion() {
-        let mut harness = Harness::new(Backend::memory(), uncached()).await;
-        harness.append("a", 3).await;
-        harness.apply(Vec::from_iter(harness.repair("a", 2, None, true))).await;
-        harness.restart().await;
-        let listed = harness.store().list_journals("", None, 1).await.expect("lists").journals.remove(0);
-        let numbers = async |harness: &Harness| {
-            let page = harness.store().read_listed_into(&listed, replay_from(1), Vec::with_capacity).await.expect("reads");
-            Vec::from_iter(page.events.iter().map(|stored: &StoredEvent| stored.event.sequence_number.0))
-        };
-        assert_eq!(numbers(&harness).await, [1, 3]);
-        harness.apply(vec![delete("a", 3, true)]).await;
-        harness.purge_rows().await;
-        harness.restart().await;
-        assert!(numbers(&harness).await.is_empty());
     }
 
     #[tokio::test]

@@ -22,7 +22,7 @@ use cairn_machine::{PersistenceId, Position, SLICES, Skipped, StoredEvent, TimeR
 use super::queue::Size;
 use crate::store::cache::SLICES_CACHED_MAX;
 use crate::store::{Inner, ShardStore, StoreError};
-use blocks::Block;
+use blocks::{Block, Filter};
 use index::{Index, STEP_POSITIONS, STEP_ROWS};
 use lookup::{Finder, bytes_in_memory, find_in_memory, keep_prefix, keep_slices, name_in_memory};
 use page::Page;
@@ -223,11 +223,11 @@ impl Inner {
         while !page.is_done() && examined < EXAMINED_MAX && page.next().0 - from.0 < STEP_POSITIONS {
             if uses_blocks
                 && page.next() < memory_from
-                && let Some(block) = Block::read(&*keyspace, index, page.next())?
+                && let Some(block) = Block::read(&*keyspace, &caches, index, Filter { prefix, slices: read.slices }, page.next())?
             {
                 examined += block.cost();
                 let size_before = page.size();
-                block.add_to(&mut page, self, &mut finder, prefix, read.slices)?;
+                block.add_to(&mut page, self, &mut finder)?;
                 // A block that is split between two pages is decompressed twice.
                 if !page.has_room_to_repeat_since(size_before) {
                     break;

@@ -4,8 +4,8 @@
 //! read is not delayed.
 //!
 //! Invariants
-//! - At most [`JOBS_MAX`] large reads run concurrently, and as many batches of up to [`BATCH_READS_MAX`] small reads. Reads by
-//!   position use permits shared by all shards of the node.
+//! - At most [`JOBS_MAX`] large reads run concurrently, and [`BATCHES_MAX`] batches of up to [`BATCH_READS_MAX`] small reads.
+//!   Reads by position use permits shared by all shards of the node.
 //! - Each read returns as soon as it finishes, without waiting for the rest of its batch.
 //! - Once admitted, a read runs to completion even if its caller is cancelled.
 
@@ -17,8 +17,10 @@ use crate::blocking::{Blocking, BlockingExt, Job, job_of};
 use crate::engine::EngineError;
 use crate::read_progress::{ReadProgress, ReadTracker};
 
-/// Apply does its lookups on the same threads, and must not queue behind all readers.
+/// A large read keeps a core busy, which writes need too.
 pub(crate) const JOBS_MAX: usize = 2;
+/// A small read that misses the caches mostly waits for the disk, which serves many at once.
+pub(crate) const BATCHES_MAX: usize = 8;
 /// The maximum batch of small reads, and the queue's capacity. Further callers wait.
 pub(crate) const BATCH_READS_MAX: usize = 8;
 
@@ -57,7 +59,7 @@ impl ReadQueue {
     pub(crate) fn start(blocking: Arc<dyn Blocking>, position_permits: Arc<Semaphore>) -> Self {
         let (small, waiting) = mpsc::channel(BATCH_READS_MAX);
         let waiting = Arc::new(Mutex::new(waiting));
-        for _ in 0..JOBS_MAX {
+        for _ in 0..BATCHES_MAX {
             tokio::spawn(serve(Arc::clone(&waiting), Arc::clone(&blocking)));
         }
         let [large, by_position] =
@@ -78,7 +80,7 @@ impl ReadQueue {
         };
         if let Some(Lane { permits, reads }) = lane {
             let permit = Arc::clone(permits).acquire_owned().await.expect("the semaphore is never closed");
-            return self.blocking.run(holding((reads.begin(), permit), read)).await;
+            return self.blocking.run_read(holding((reads.begin(), permit), read)).await;
         }
         let ended = || EngineError::Failed { operation: "read", reason: "the state store's runtime has shut down".to_owned() };
         let slot = self.small.reserve().await.map_err(|_| ended())?;
@@ -114,7 +116,7 @@ async fn serve(waiting: Arc<Mutex<mpsc::Receiver<Job>>>, blocking: Arc<dyn Block
         if waiting.lock().await.recv_many(&mut reads, BATCH_READS_MAX).await == 0 {
             return;
         }
-        blocking.run_boxed(Box::new(|| reads.into_iter().for_each(|read| read()))).await;
+        blocking.run_boxed_read(Box::new(|| reads.into_iter().for_each(|read| read()))).await;
     }
 }
 

@@ -16,7 +16,7 @@ use crate::engine::Engine;
 use crate::entry::EntryId;
 use crate::fjall_engine::{FjallEngine, FjallSettings};
 use crate::memory_engine::{MemoryDisk, MemoryEngine};
-use crate::store::read::queue::{BATCH_READS_MAX, JOBS_MAX, Size};
+use crate::store::read::queue::{BATCH_READS_MAX, BATCHES_MAX, JOBS_MAX, Size};
 use crate::store::{PositionsRead, Replay, ShardStore, StoreError, StoreSettings};
 
 const ENTRIES: u64 = 1_500;
@@ -171,7 +171,7 @@ impl Blocking for OneThread {
 #[tokio::test(start_paused = true)]
 async fn apply_does_not_queue_behind_all_readers() {
     assert_eq!(reads_before_an_apply(Size::Large).await, JOBS_MAX);
-    assert_eq!(reads_before_an_apply(Size::Small).await, JOBS_MAX * BATCH_READS_MAX);
+    assert_eq!(reads_before_an_apply(Size::Small).await, BATCHES_MAX * BATCH_READS_MAX);
 }
 
 #[tokio::test(start_paused = true)]
@@ -202,8 +202,8 @@ async fn apply_and_replay_do_not_queue_behind_all_position_reads() {
 
 /// Starts a burst of reads, then applies a batch. Returns how many reads finished before the apply did.
 async fn reads_before_an_apply(size: Size) -> usize {
-    const READERS: usize = 50;
-    const { assert!(JOBS_MAX * BATCH_READS_MAX < READERS / 2) };
+    const READERS: usize = 150;
+    const { assert!(BATCHES_MAX * BATCH_READS_MAX < READERS / 2) };
     let opened = ShardStore::open(Backend::memory().engine(), SHARD, Arc::new(OneThread::default()), None, uncached()).await;
     let store = opened.expect("opens");
     let read = |number| {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use cairn_machine::{Position, Skipped, Slice};
+use cairn_machine::{Position, SLICES, Skipped};
 
 use super::index::{Index, Step};
 use super::lookup::Finder;
@@ -22,15 +22,30 @@ const CHUNK_CACHE_BYTES_MAX: usize = 32 * 1024 * 1024;
 const COMPARED_EVENTS_MAX: usize = 256;
 const COMPARED_BYTES_MAX: usize = 1024 * 1024;
 
-/// The rest of a block, from a reader's position on.
+/// The matching entries of a block, from a reader's position on.
 pub(super) struct Block {
     entries: Vec<Entry>,
+    /// With the entries that do not match.
+    examined: usize,
     end: Position,
+}
+
+/// The journals that a reader wants.
+#[derive(Clone, Copy)]
+pub(super) struct Filter<'a> {
+    pub prefix: &'a str,
+    pub slices: Option<(u16, u16)>,
 }
 
 impl Block {
     /// Reads the block whose range has `position`, if there is one. Blocks.
-    pub(super) fn read(keyspace: &dyn Keyspace, index: Index<'_>, position: Position) -> Result<Option<Self>, StoreError> {
+    pub(super) fn read(
+        keyspace: &dyn Keyspace,
+        caches: &Caches,
+        index: Index<'_>,
+        Filter { prefix, slices }: Filter<'_>,
+        position: Position,
+    ) -> Result<Option<Self>, StoreError> {
         let tag = match index {
             Index::Positions => block::ALL,
             Index::Tag(block::ALL) => return Ok(None),
@@ -42,31 +57,42 @@ impl Block {
         let key = block::decode_key(&encoded_key)?;
         let value = if key.positions.contains(&position) { keyspace.get(&encoded_key)? } else { None };
         let Some(value) = value else { return Ok(None) };
-        let mut entries = block::decode(&key, &value)?;
-        entries.drain(..entries.partition_point(|entry| WriteRef::from(&entry.write).end() <= position));
-        Ok(Some(Self { entries, end: key.positions.end }))
+        let is_passed = |entry: &Entry| WriteRef::from(&entry.write).end() <= position;
+        let has_prefix = |entry: &Entry| entry.persistence_id.as_bytes().starts_with(prefix.as_bytes());
+        let (examined, entries) = match slices.filter(|slices| *slices != (0, SLICES - 1)) {
+            None => {
+                let mut entries = block::decode(&key, &value)?;
+                let examined = entries.len();
+                entries.retain(|entry| !is_passed(entry) && has_prefix(entry));
+                (examined, entries)
+            }
+            Some((first, last)) => {
+                let decoded = match caches.blocks.get(&encoded_key, &value) {
+                    Some(decoded) => decoded,
+                    None => block::decode(&key, &value).map(|entries| caches.blocks.put((encoded_key, value), entries))?,
+                };
+                let in_range =
+                    decoded.iter().filter(|(slice, _)| (first..=last).contains(&slice.number())).map(|(_, entry)| entry);
+                (decoded.len(), in_range.filter(|entry| !is_passed(entry) && has_prefix(entry)).cloned().collect())
+            }
+        };
+        Ok(Some(Self { entries, examined, end: key.positions.end }))
     }
 
     /// What it adds to the index entries that a page has examined.
     pub(super) fn cost(&self) -> usize {
         let lookups = self.entries.iter().filter(|entry| entry.write.body.is_empty()).count();
-        16 + self.entries.len() / 8 + lookups
+        16 + self.examined / 8 + lookups
     }
 
-    /// Adds its matching events to a page, until that is full. Blocks.
+    /// Adds its events to a page, until that is full. Blocks.
     pub(super) fn add_to(
-        mut self,
+        self,
         page: &mut Page<'_, impl PositionedEvents>,
         inner: &Inner,
         finder: &mut Finder<'_>,
-        prefix: &str,
-        slices: Option<(u16, u16)>,
     ) -> Result<(), StoreError> {
         inner.reads.record_lookup();
-        self.entries.retain(|Entry { persistence_id: id, .. }| {
-            id.as_bytes().starts_with(prefix.as_bytes())
-                && slices.is_none_or(|(first, last)| (first..=last).contains(&Slice::of(id).number()))
-        });
         let watermarks = {
             let state = inner.state();
             Vec::from_iter(self.entries.iter().map(|entry| state.watermarks.get(entry.write.journal)))
