@@ -19,7 +19,7 @@ use crate::keys::chunk;
 use crate::seeded::Seeded;
 
 /// A block ends with the write that brings it to this size before compression.
-const BLOCK_BYTES: usize = if cfg!(test) { 200 } else { 64 * 1024 };
+pub(super) const BLOCK_BYTES: usize = if cfg!(test) { 200 } else { 64 * 1024 };
 /// A larger body is not copied. Reading it from its chunk costs little beside its size, and a copy would double the disk's work.
 const BODY_BYTES_MAX: usize = if cfg!(test) { 50 } else { 2 * 1024 };
 /// The same for all copies of a body in the blocks of tags.

@@ -15,6 +15,7 @@ use super::read::Watermarks;
 use super::read::changed::SortedRuns;
 use crate::seeded::Seeded;
 use blocks::BlockCache;
+pub(super) use blocks::Decoded;
 use chunk::ChunkCache;
 use heads::RecentHeads;
 use journal::JournalCache;

@@ -1,7 +1,7 @@
-//! Block cache: the blocks that filtered readers have decoded last.
+//! The cache of the blocks that were decoded last.
 //!
-//! The readers of a projection's slice ranges pass over the same blocks, and each wants a small part of them. One that is behind
-//! finds them here, and so catches up with the first.
+//! Read-ahead fills it for a scan. The readers of a projection's slice ranges also pass over the same blocks, and each wants a small
+//! part of them. One that is behind finds them here, and so catches up with the first.
 //!
 //! Invariant: an entry is used only if the stored block is still the same, so a purge or GC need not know of the cache.
 
@@ -9,10 +9,9 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use cairn_machine::Slice;
+use cairn_machine::{DecodeError, Slice};
 
-use crate::engine::Row;
-use crate::keys::block::Entry;
+use crate::keys::block::{self, BlockKey, Entry};
 
 /// Enough for two pages of a reader that finds little.
 const BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -27,8 +26,15 @@ pub(crate) struct BlockCache {
 
 #[derive(Default)]
 struct Entries {
-    /// Oldest first, each with its memory.
-    blocks: VecDeque<(Row, Decoded, usize)>,
+    /// Oldest first.
+    blocks: VecDeque<Cached>,
+    bytes: usize,
+}
+
+struct Cached {
+    key: BlockKey,
+    value: Bytes,
+    decoded: Decoded,
     bytes: usize,
 }
 
@@ -37,26 +43,27 @@ impl BlockCache {
         Self { bytes_max: bytes_max.min(BYTES_MAX), entries: Mutex::default() }
     }
 
-    pub(crate) fn get(&self, key: &Bytes, value: &Bytes) -> Option<Decoded> {
-        let entries = self.entries();
-        entries.blocks.iter().rfind(|(row, ..)| row.0 == key && row.1 == value).map(|(_, decoded, _)| Arc::clone(decoded))
-    }
-
-    pub(crate) fn put(&self, row: Row, entries: Vec<Entry>) -> Decoded {
+    /// Decodes a stored block, unless it is cached.
+    pub(crate) fn decode(&self, key: BlockKey, value: Bytes) -> Result<Decoded, DecodeError> {
+        let is_same = |cached: &&Cached| cached.key.positions == key.positions && cached.value == value;
+        if let Some(cached) = self.entries().blocks.iter().rfind(is_same) {
+            return Ok(Arc::clone(&cached.decoded));
+        }
+        let entries = block::decode(&key, &value)?;
         let decoded = Decoded::from_iter(entries.into_iter().map(|entry| (Slice::of(&entry.persistence_id), entry)));
-        let plain = decoded.iter().map(|(_, entry)| entry.write.body.len() + entry.persistence_id.as_bytes().len());
-        let bytes = row.1.len() + size_of_val(&*decoded) + plain.sum::<usize>();
-        let (mut evicted, mut entries) = (Vec::new(), self.entries());
-        entries.blocks.push_back((row, Arc::clone(&decoded), bytes));
+        let plain: usize = decoded.iter().map(|(_, entry)| block::EntryRef::from(entry).bytes()).sum();
+        let bytes = value.len() + size_of_val(&*decoded) + plain;
+        // Declared first, so that the evicted blocks are freed after the lock is released.
+        let mut evicted = Vec::new();
+        let mut entries = self.entries();
+        entries.blocks.push_back(Cached { key, value, decoded: Arc::clone(&decoded), bytes });
         entries.bytes += bytes;
         while entries.bytes > self.bytes_max {
-            let (_, oldest, bytes) = entries.blocks.pop_front().expect("the bytes are those of the blocks");
-            entries.bytes -= bytes;
-            // It is freed after the lock is released.
+            let oldest = entries.blocks.pop_front().expect("the bytes are those of the blocks");
+            entries.bytes -= oldest.bytes;
             evicted.push(oldest);
         }
-        drop(entries);
-        decoded
+        Ok(decoded)
     }
 
     fn entries(&self) -> MutexGuard<'_, Entries> {
@@ -66,15 +73,26 @@ impl BlockCache {
 
 #[cfg(test)]
 mod tests {
+    use cairn_machine::{JournalId, PersistenceId, Position, SequenceNumber, StoredWrite, Timestamp, WriterId};
+
     use super::*;
 
+    fn decode(cache: &BlockCache, position: u64, body: &'static [u8]) -> Decoded {
+        let (previous, first, position) = (SequenceNumber(0), SequenceNumber(1), Position(position));
+        let (journal, timestamp, writer, body) = (JournalId(1), Timestamp(1), WriterId::default(), Bytes::from(body));
+        let write = StoredWrite { journal, previous, first, last: first, count: 1, position, timestamp, writer, body };
+        let key = BlockKey { tag: String::new(), positions: position..Position(position.0 + 1) };
+        let (_, value) = block::encode(&key, &[Entry { persistence_id: PersistenceId::new("a").expect("is valid"), write }]);
+        cache.decode(key, value).expect("was encoded")
+    }
+
     #[test]
-    fn block_is_found_until_it_is_rewritten_or_evicted() {
-        let cache = BlockCache::new(10);
-        let [first, second, value, rewritten] = ["1", "2", "stored", "purged"].map(Bytes::from);
-        cache.put((first.clone(), value.clone()), Vec::new());
-        assert!(cache.get(&first, &value).is_some() && cache.get(&first, &rewritten).is_none());
-        cache.put((second.clone(), value.clone()), Vec::new());
-        assert!(cache.get(&first, &value).is_none() && cache.get(&second, &value).is_some());
+    fn block_is_shared_until_it_is_rewritten_or_evicted() {
+        let cache = BlockCache::new(4_096);
+        let first = decode(&cache, 1, b"secret");
+        assert!(Arc::ptr_eq(&first, &decode(&cache, 1, b"secret")));
+        assert_eq!(decode(&cache, 1, b"purged")[0].1.write.body, b"purged"[..]);
+        (2..100).for_each(|position| drop(decode(&cache, position, b"other")));
+        assert!(!Arc::ptr_eq(&first, &decode(&cache, 1, b"secret")) && cache.entries().bytes <= 4_096);
     }
 }

@@ -20,9 +20,10 @@ use std::sync::Arc;
 use cairn_machine::{PersistenceId, Position, SLICES, Skipped, StoredEvent, TimeRange};
 
 use super::queue::Size;
+use crate::store::blocks::BLOCK_BYTES;
 use crate::store::cache::SLICES_CACHED_MAX;
 use crate::store::{Inner, ShardStore, StoreError};
-use blocks::{Block, Filter};
+use blocks::Blocks;
 use index::{Index, STEP_POSITIONS, STEP_ROWS};
 use lookup::{Finder, bytes_in_memory, find_in_memory, keep_prefix, keep_slices, name_in_memory};
 use page::Page;
@@ -32,6 +33,8 @@ use page::Page;
 const EXAMINED_MAX: usize = 4096;
 /// Reading a write from its chunk costs about as much as passing over this many in a block.
 const BLOCK_ENTRIES_PER_LOOKUP: u64 = 64;
+/// A reader whose page has this many blocks is probably scanning.
+const SCAN_BLOCKS_MIN: usize = 4;
 /// The maximum bytes of writes processed inline on the caller's runtime, which also runs Raft.
 const INLINE_BYTES_MAX: usize = 128 * 1024;
 
@@ -163,7 +166,12 @@ impl ShardStore {
             let (inner, tag, prefix) = (Arc::clone(&self.inner), tag.map(str::to_owned), prefix.to_owned());
             self.inner.reads.run(Size::ByPosition, move || inner.read_older(Index::of(tag.as_deref()), &prefix, read, true))
         });
-        older.await.map_err(|error| self.inner.record_error(error))
+        let (page, blocks) = older.await.map_err(|error| self.inner.record_error(error))?;
+        if blocks >= SCAN_BLOCKS_MIN && !page.is_at_end {
+            // The caller reads the next page at once, so another thread prepares the one after it.
+            self.inner.read_ahead(tag, Position(page.next.0 + (page.next.0 - read.from.0)), blocks + 1);
+        }
+        Ok(page)
     }
 }
 
@@ -193,14 +201,14 @@ impl Inner {
         Ok(Some(page.finish()))
     }
 
-    /// The general path. Blocks.
+    /// The general path. Also returns how many blocks it has used. Blocks.
     fn read_older<Events: PositionedEvents>(
         &self,
         index: Index<'_>,
         prefix: &str,
         read: PositionsRead,
         mut uses_blocks: bool,
-    ) -> Result<PositionsPage<Events>, StoreError> {
+    ) -> Result<(PositionsPage<Events>, usize), StoreError> {
         let _reader = self.readers.enter();
         let (keyspace, caches, memory_from, end, journals, generation) = {
             let state = self.state();
@@ -219,16 +227,18 @@ impl Inner {
         uses_blocks &= !rare.as_ref().is_some_and(|rare| is_narrow(rare.journals.len() as u64, journals))
             && !(journals <= SLICES_CACHED_MAX && read.slices.is_some_and(has_few_slices));
         let mut finder = Finder::new(self, &*keyspace, &caches, index, read.include_deleted);
-        let (from, mut examined) = (page.next(), 0);
+        let is_filtered = !prefix.is_empty() || read.slices.is_some();
+        let expected = if is_filtered { usize::MAX } else { (read.bytes_max / BLOCK_BYTES).min(read.events_max.div_ceil(64)) };
+        let mut blocks = Blocks::of(&*keyspace, &caches, index, expected).filter(|_| uses_blocks);
+        let (from, mut examined, mut blocks_used) = (page.next(), 0, 0);
         while !page.is_done() && examined < EXAMINED_MAX && page.next().0 - from.0 < STEP_POSITIONS {
-            if uses_blocks
-                && page.next() < memory_from
-                && let Some(block) = Block::read(&*keyspace, &caches, index, Filter { prefix, slices: read.slices }, page.next())?
+            if let Some(blocks) = blocks.as_mut().filter(|_| page.next() < memory_from)
+                && let Some(block) = blocks.at(page.next())?
             {
-                examined += block.cost();
                 let size_before = page.size();
-                block.add_to(&mut page, self, &mut finder)?;
-                // A block that is split between two pages is decompressed twice.
+                examined += block.add_to(&mut page, self, &mut finder, prefix, read.slices)?;
+                blocks_used += 1;
+                // A block that is split between two pages is fetched twice.
                 if !page.has_room_to_repeat_since(size_before) {
                     break;
                 }
@@ -250,7 +260,7 @@ impl Inner {
                 break;
             }
         }
-        Ok(page.finish())
+        Ok((page.finish(), blocks_used))
     }
 }
 

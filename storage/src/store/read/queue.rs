@@ -89,6 +89,16 @@ impl ReadQueue {
         outcome.await.ok_or_else(ended)?
     }
 
+    /// Starts an optional read by position, unless it would delay another.
+    pub(crate) fn run_if_idle(&self, read: impl FnOnce() + Send + 'static) {
+        // One permit remains for the read that it is meant to help.
+        let permits = Some(&self.by_position.permits).filter(|permits| permits.available_permits() > 1);
+        if let Some(permit) = permits.and_then(|permits| Arc::clone(permits).try_acquire_owned().ok()) {
+            let blocking = Arc::clone(&self.blocking);
+            tokio::spawn(async move { blocking.run_read(holding(permit, read)).await });
+        }
+    }
+
     /// Records one lookup of a read by position as progress. Such a read may make thousands, which on a slow disk takes longer
     /// than the stall timeout.
     pub(crate) fn record_lookup(&self) {

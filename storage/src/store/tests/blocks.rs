@@ -318,3 +318,32 @@ async fn version_1_blocks_are_readable() {
     assert_eq!(blocks(&harness), expected);
     harness.check().await;
 }
+
+#[tokio::test]
+async fn scan_that_reads_ahead_sees_a_deletion_between_its_pages() {
+    let mut harness = upgraded(Backend::memory(), StoreSettings { chunk_cache_bytes_max: 1 << 20, ..small(usize::MAX) }).await;
+    for number in 1..=4 {
+        write_round(&mut harness, number).await;
+    }
+    let first =
+        harness.store().read_positions(PositionsRead { events_max: JOURNALS, ..PositionsRead::ALL }).await.expect("reads");
+    tokio::task::yield_now().await;
+    harness.apply(removals(0..JOURNALS, 3)).await;
+    let rest = positions_all(harness.store(), None, PositionsRead { from: first.next, ..PositionsRead::ALL }).await;
+    assert_eq!(Vec::from_iter(rest.iter().map(|(_, stored)| stored.event.sequence_number.0)), [4; JOURNALS]);
+}
+
+#[tokio::test]
+async fn scan_after_a_start_loads_the_heads_only_if_all_fit() {
+    for (cached_heads_max, expected) in [(JOURNALS + 1, JOURNALS), (JOURNALS - 1, 0)] {
+        let mut harness = upgraded(Backend::memory(), StoreSettings { cached_heads_max, ..small(usize::MAX) }).await;
+        write_round(&mut harness, 1).await;
+        harness.restart().await;
+        harness.backfilled().await;
+        assert_eq!(harness.store().inner.state().heads.len(), expected);
+        // Without them, several threads load the heads of this entry.
+        write_round(&mut harness, 2).await;
+        assert_eq!(harness.store().apply_lookups(), (JOURNALS - expected) as u64);
+        harness.check().await;
+    }
+}

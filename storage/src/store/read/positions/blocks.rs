@@ -1,108 +1,129 @@
 //! Reads by position from [blocks](crate::keys::block), and the reads of the chunks that build and verify them.
 
+use std::collections::VecDeque;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_machine::{Position, SLICES, Skipped};
 
-use super::index::{Index, Step};
+use super::index::{Index, STEP_POSITIONS, Step};
 use super::lookup::Finder;
 use super::page::Page;
 use super::{Collected, PositionedEvent, PositionedEvents, PositionsRead};
-use crate::engine::Keyspace;
-use crate::keys::block::{self, Entry};
+use crate::engine::{Keyspace, Scan};
+use crate::keys::block::{self, BlockKey, Entry};
 use crate::keys::position::WriteRef;
 use crate::seeded::Seeded;
-use crate::store::cache::Caches;
+use crate::store::cache::{Caches, Decoded};
 use crate::store::{Inner, StoreError};
 
+/// The most blocks that one scan fetches.
+const FETCHED_MAX: usize = 32;
 /// The backfill's own chunk cache, which is outside the node's memory budget.
 const CHUNK_CACHE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The most events that the scrub compares at one place.
 const COMPARED_EVENTS_MAX: usize = 256;
 const COMPARED_BYTES_MAX: usize = 1024 * 1024;
 
-/// The matching entries of a block, from a reader's position on.
+/// The blocks of one index, for one page. A lookup costs nearly as much as decoding a block, so each scan fetches several.
+pub(super) struct Blocks<'a> {
+    keyspace: &'a dyn Keyspace,
+    caches: &'a Caches,
+    tag: &'a str,
+    rows_max: usize,
+    fetched: VecDeque<(BlockKey, Bytes)>,
+}
+
+/// A decoded block.
 pub(super) struct Block {
-    entries: Vec<Entry>,
-    /// With the entries that do not match.
-    examined: usize,
+    entries: Decoded,
     end: Position,
 }
 
-/// The journals that a reader wants.
-#[derive(Clone, Copy)]
-pub(super) struct Filter<'a> {
-    pub prefix: &'a str,
-    pub slices: Option<(u16, u16)>,
+impl<'a> Blocks<'a> {
+    /// `None` if the index can have none. `expected` is how many will probably be needed.
+    pub(super) fn of(keyspace: &'a dyn Keyspace, caches: &'a Caches, index: Index<'a>, expected: usize) -> Option<Self> {
+        let tag = match index {
+            Index::Positions => block::ALL,
+            Index::Tag(block::ALL) => return None,
+            Index::Tag(tag) => tag,
+        };
+        Some(Self { keyspace, caches, tag, rows_max: expected.clamp(1, FETCHED_MAX), fetched: VecDeque::new() })
+    }
+
+    /// The block whose range has `position`, if there is one. Positions must ascend. Blocks.
+    pub(super) fn at(&mut self, position: Position) -> Result<Option<Block>, StoreError> {
+        while self.fetched.pop_front_if(|(key, _)| key.positions.end <= position).is_some() {}
+        if self.fetched.is_empty() {
+            self.fetch(position)?;
+        }
+        let Some((key, value)) = self.fetched.pop_front_if(|(key, _)| key.positions.contains(&position)) else { return Ok(None) };
+        Ok(Some(Block { end: key.positions.end, entries: self.caches.blocks.decode(key, value)? }))
+    }
+
+    fn fetch(&mut self, position: Position) -> Result<(), StoreError> {
+        // Unlike a scan, a seek does not pass over the tombstones of a mass deletion.
+        let found = self.keyspace.seek(&block::from(self.tag, position), &block::from(self.tag, Position(u64::MAX)))?;
+        let Some(start) = found else { return Ok(()) };
+        let first = block::decode_key(&start)?.positions;
+        if first.contains(&position) {
+            let end = block::from(self.tag, Position(first.end.0.saturating_add(STEP_POSITIONS)));
+            for (key, value) in self.keyspace.scan(Scan::ascending(&start, &end, self.rows_max, usize::MAX))? {
+                self.fetched.push_back((block::decode_key(&key)?, value));
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Block {
-    /// Reads the block whose range has `position`, if there is one. Blocks.
-    pub(super) fn read(
-        keyspace: &dyn Keyspace,
-        caches: &Caches,
-        index: Index<'_>,
-        Filter { prefix, slices }: Filter<'_>,
-        position: Position,
-    ) -> Result<Option<Self>, StoreError> {
-        let tag = match index {
-            Index::Positions => block::ALL,
-            Index::Tag(block::ALL) => return Ok(None),
-            Index::Tag(tag) => tag,
-        };
-        // Unlike a scan, a seek does not pass over the tombstones of a mass deletion.
-        let found = keyspace.seek(&block::from(tag, position), &block::from(tag, Position(u64::MAX)))?;
-        let Some(encoded_key) = found else { return Ok(None) };
-        let key = block::decode_key(&encoded_key)?;
-        let value = if key.positions.contains(&position) { keyspace.get(&encoded_key)? } else { None };
-        let Some(value) = value else { return Ok(None) };
-        let is_passed = |entry: &Entry| WriteRef::from(&entry.write).end() <= position;
-        let has_prefix = |entry: &Entry| entry.persistence_id.as_bytes().starts_with(prefix.as_bytes());
-        let (examined, entries) = match slices.filter(|slices| *slices != (0, SLICES - 1)) {
-            None => {
-                let mut entries = block::decode(&key, &value)?;
-                let examined = entries.len();
-                entries.retain(|entry| !is_passed(entry) && has_prefix(entry));
-                (examined, entries)
-            }
-            Some((first, last)) => {
-                let decoded = match caches.blocks.get(&encoded_key, &value) {
-                    Some(decoded) => decoded,
-                    None => block::decode(&key, &value).map(|entries| caches.blocks.put((encoded_key, value), entries))?,
-                };
-                let in_range =
-                    decoded.iter().filter(|(slice, _)| (first..=last).contains(&slice.number())).map(|(_, entry)| entry);
-                (decoded.len(), in_range.filter(|entry| !is_passed(entry) && has_prefix(entry)).cloned().collect())
-            }
-        };
-        Ok(Some(Self { entries, examined, end: key.positions.end }))
-    }
-
-    /// What it adds to the index entries that a page has examined.
-    pub(super) fn cost(&self) -> usize {
-        let lookups = self.entries.iter().filter(|entry| entry.write.body.is_empty()).count();
-        16 + self.examined / 8 + lookups
-    }
-
-    /// Adds its events to a page, until that is full. Blocks.
+    /// Adds its matching events to a page, until that is full. Returns how many index entries that work equals. Blocks.
     pub(super) fn add_to(
         self,
         page: &mut Page<'_, impl PositionedEvents>,
         inner: &Inner,
         finder: &mut Finder<'_>,
-    ) -> Result<(), StoreError> {
+        prefix: &str,
+        slices: Option<(u16, u16)>,
+    ) -> Result<usize, StoreError> {
         inner.reads.record_lookup();
-        let watermarks = {
+        let (first, last) = slices.unwrap_or((0, SLICES - 1));
+        let rest = &self.entries[self.entries.partition_point(|(_, entry)| WriteRef::from(&entry.write).end() <= page.next())..];
+        let in_range = rest.iter().filter(|(slice, _)| (first..=last).contains(&slice.number())).map(|(_, entry)| entry);
+        let matching = in_range.filter(|entry| prefix.is_empty() || entry.persistence_id.as_str().starts_with(prefix));
+        let entries = {
             let state = inner.state();
-            Vec::from_iter(self.entries.iter().map(|entry| state.watermarks.get(entry.write.journal)))
+            Vec::from_iter(matching.map(|entry| (entry, state.watermarks.get(entry.write.journal))))
         };
-        let step = Step { wanted: self.entries.iter().map(|entry| WriteRef::from(&entry.write)).collect(), end: self.end };
-        let mut entries = self.entries.into_iter().zip(watermarks);
+        let lookups = entries.iter().filter(|(entry, _)| entry.write.body.is_empty()).count();
+        let step = Step { wanted: entries.iter().map(|(entry, _)| WriteRef::from(&entry.write)).collect(), end: self.end };
+        let mut entries = entries.into_iter();
         page.fill(&step, |wanted| {
             let (entry, watermarks) = entries.find(|(entry, _)| entry.write.position == wanted.position).expect("it is listed");
-            finder.complete(entry, watermarks)
-        })
+            finder.complete(entry.clone(), watermarks)
+        })?;
+        Ok(16 + rest.len() / 8 + lookups)
+    }
+}
+
+impl Inner {
+    /// Decodes up to `count` blocks from `from` on into the cache, if a thread for reads by position is idle.
+    pub(super) fn read_ahead(self: &Arc<Self>, tag: Option<&str>, mut from: Position, count: usize) {
+        let (inner, tag) = (Arc::clone(self), tag.map(str::to_owned));
+        self.reads.run_if_idle(move || {
+            let _reader = inner.readers.enter();
+            let (keyspace, caches) = {
+                let state = inner.state();
+                (Arc::clone(&state.keyspace), Arc::clone(&state.caches))
+            };
+            let Some(mut blocks) = Blocks::of(&*keyspace, &caches, Index::of(tag.as_deref()), count) else { return };
+            for _ in 0..blocks.rows_max {
+                // The reader meets any error itself.
+                let Ok(Some(block)) = blocks.at(from) else { return };
+                from = block.end;
+            }
+        });
     }
 }
 
@@ -151,7 +172,7 @@ impl Inner {
         let read = PositionsRead { from, events_max, bytes_max, skipped: Skipped::Included, ..PositionsRead::ALL };
         let deletions = self.state().deletions;
         let [copied, stored] = [true, false].map(|uses_blocks| self.read_older::<Collected>(index, "", read, uses_blocks));
-        let (copied, stored) = (copied?, stored?);
+        let (copied, stored) = (copied?.0, stored?.0);
         let end = copied.next.min(stored.next);
         let [copied, stored] = [copied, stored].map(|mut page| {
             page.events.0.retain(|found| found.event.position < end);
