@@ -70,8 +70,12 @@ dotnet-bench *arguments:
 large-group ids="1000000":
     GROUP_IDS={{ids}} cargo test --workspace --test processes -- --ignored --nocapture group_scale::
 
+# Run the Rust tests that take minutes on a small machine.
+slow-tests:
+    cargo test --workspace -- --ignored performance_cases injected_bugs:: import_order::
+
 # Run the checks that are too slow for `check`.
-slow: compat migrations jvm-versions large-group (fuzz "60")
+slow: slow-tests compat migrations jvm-versions large-group (fuzz "60")
     RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps
     cargo build --locked
     cargo test --locked --manifest-path ops/bench/peers/Cargo.toml

@@ -362,6 +362,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "takes minutes on a small machine: run `just slow-tests`"]
     fn short_backup_passes_and_its_bugs_are_caught() {
         let violation = |seed, bug| {
             let plan = Plan { bug, backup: true, faults: Vec::new(), faults_end: Duration::from_secs(6), ..Plan::generate(seed) };
@@ -391,6 +392,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "takes minutes on a small machine: run `just slow-tests`"]
     fn run_with_repairs_passes_and_its_bugs_are_caught() {
         let violation = |seed, bug| crate::simulator::report_of(Plan { bug, repairs: true, ..Plan::generate(seed) }).violation;
         assert_eq!(violation(1, None), None);
@@ -401,6 +403,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "takes minutes on a small machine: run `just slow-tests`"]
     fn misplaced_volumes_are_caught_with_configured_members() {
         for bug in [Bug::KeepsConfiguredId, Bug::IgnoresOwners] {
             let is_caught = |seed| {
@@ -413,6 +416,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "takes minutes on a small machine: run `just slow-tests`"]
     fn short_run_with_discovery_passes_and_its_bugs_are_caught() {
         let violation = |seed, bug| {
             let faults_end = Duration::from_secs(14);

@@ -21,8 +21,9 @@ use cairn_simulation::internals::Summary;
 
 use crate::job::Job;
 
-/// A run that takes longer than this in real time is considered hung.
-const RUN_TIMEOUT: Duration = Duration::from_secs(600);
+/// A run that takes longer than this in real time is considered hung. At a low priority on a busy machine, a healthy one can take ten
+/// minutes.
+const RUN_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// Runs per worker. Each leaks about 7 MB, so a worker stays below 500 MB.
 const RUNS_MAX: usize = 64;

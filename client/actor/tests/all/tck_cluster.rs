@@ -248,6 +248,7 @@ async fn three_nodes_pass_the_tck_at_every_step_of_a_write() {
 }
 
 #[tokio::test]
+#[ignore = "takes minutes on a small machine: run `just slow-tests`"]
 async fn three_nodes_on_disk_pass_the_performance_cases_with_the_leader_killed_in_each() {
     let nodes = ThreeNodes::new(Some(tempfile::tempdir().expect("a folder")), |_| ()).await;
     tck_support::assert_passed("three nodes on files, the leader killed", &tck::run(&nodes, &tck::performance_cases()).await);

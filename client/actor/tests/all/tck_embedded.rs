@@ -157,6 +157,7 @@ async fn dropped_replays_leave_no_tasks_on_the_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "takes minutes on a small machine: run `just slow-tests`"]
 async fn performance_cases_pass_on_disk_and_in_memory() {
     for (place, folder) in [("on files", Some(tempfile::tempdir().expect("a folder"))), ("in memory", None)] {
         let report = tck::run(&Embedded::within(folder).await, &tck::performance_cases()).await;

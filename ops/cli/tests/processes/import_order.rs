@@ -72,6 +72,7 @@ fn finish(import: Import) {
 }
 
 #[test]
+#[ignore = "takes minutes on a small machine: run `just slow-tests`"]
 fn export_import_and_export_give_the_same_file_when_leaders_are_killed() {
     let (roots, text) = ([ClusterDir::new(), ClusterDir::new()], history());
     let exported = {
