@@ -51,17 +51,20 @@ pub(super) async fn run(group: &Group) {
     loop {
         sleep(rng.time(Duration::ZERO, PAUSE_MAX)).await;
         // The next round finds whatever this one leaves parked.
-        let _ = timeout(ROUND_MAX, round(group, &mut rng)).await;
+        // Creating has no time limit, because each call tries the nodes in the same order, and the first may be gone.
+        if let Ok(Some(Missing)) = timeout(ROUND_MAX, round(group, &mut rng)).await {
+            create(group).await;
+        }
     }
 }
 
-async fn round(group: &Group, rng: &mut SimRng) -> Option<()> {
+/// The group has been deleted.
+struct Missing;
+
+async fn round(group: &Group, rng: &mut SimRng) -> Option<Missing> {
     let mut client = group.connect(rng).await?;
     let listed = match client.list(ListGroupsRequest { group: group.name.clone() }).await {
-        Err(status) if status.code() == Code::NotFound => {
-            create(group).await;
-            return None;
-        }
+        Err(status) if status.code() == Code::NotFound => return Some(Missing),
         listed => listed.ok()?.into_inner().groups.pop()?,
     };
     if listed.state() == GroupState::Paused && (group.until.is_over() || rng.chance(0.7)) {
@@ -108,7 +111,7 @@ async fn round(group: &Group, rng: &mut SimRng) -> Option<()> {
             group.checker.mark("group deleted");
         }
     }
-    Some(())
+    None
 }
 
 /// G8, once the group is drained.
